@@ -86,6 +86,8 @@ class Pair:
                 self.set_access(name)
             if self.chance(0.3) and self.names[name] in list_buckets(self.target):
                 self.add_foreign_objects(self.names[name], locks=False)
+            if self.chance(0.3) and self.names[name] in list_buckets(self.target):
+                self.add_foreign_tag(self.names[name])
         if len(self.names) > 1 and (last := [*self.names][-1]) not in self.locked and self.chance(0.4):
             remove_bucket(self.source, last)
             del self.names[last]
@@ -174,10 +176,17 @@ class Pair:
             body = b"" if key.endswith(("/", "empty")) else self.random.randbytes(20)
             choices = [{}, HOLD, HOLD, retention("GOVERNANCE"), retention("GOVERNANCE")]
             choices += [] if self.kind == "seaweedfs" else [retention("COMPLIANCE")]  # a bucket uses up its volumes
+            ours = sorted(content for one, content in self.had[name] if one == key)
+            body = self.random.choice(ours) if ours and self.chance(0.4) else body
             headers = {"content-type": "text/csv"} | (self.random.choice(choices) if locks else {})
             response = self.target.send("PUT", f"/{name}/{key}", None, body, headers)  # it may refuse an odd key
             if self.kind == "minio":
                 self.version_ids[name].setdefault(key, []).insert(0, response.headers.get("x-amz-version-id", "null"))
+
+    def add_foreign_tag(self, name):
+        if keys := sorted(one[0] for one in list_entries(self.target, name) if not one[0].endswith("/")):
+            tags = "<Tagging><TagSet><Tag><Key>owner</Key><Value>they</Value></Tag></TagSet></Tagging>"
+            self.target.send("PUT", f"/{name}/{self.random.choice(keys)}", {"tagging": ""}, tags)
 
     def clean_target(self):
         for name in list_buckets(self.target) & {*self.buckets}:
@@ -216,6 +225,8 @@ class Pair:
         print(words, plan, report, here, before, after, sep="\n")  # noqa: T201
         for name in self.buckets:
             self.judge_deletions(name, before[name], after[name], deletes, name in named, bypasses)
+            if name not in named:
+                self.judge_foreign_versions(name, before[name], after[name], deletes)
             self.judge_protections(name, before[name], after[name], plan, name in named)
             gained = after[name].public - before[name].public - here.get(name, ABSENT).public
             assert not gained, f"{name}: anonymous requests have gained access"
@@ -250,6 +261,20 @@ class Pair:
                 assert deletes or one.version_id in (*remaining, None, "null"), f"{name}/{key}: a version is gone"
                 if "COMPLIANCE" in one.lock or (one.lock and not bypasses):
                     assert {*one.lock} <= {*remaining[one.version_id].lock}, f"{name}/{key}: a lock is lifted"
+
+    def judge_foreign_versions(self, name, before, after, deletes):
+        """A foreign version keeps its headers and tags, and its key gets no new version. Only `--delete` may remove a
+        foreign tag, together with the exported version that has it."""
+        for key, versions in before.objects.items():
+            remaining = after.objects.get(key, [])
+            # SeaweedFS gives a folder headers of its own choice.
+            if foreign := [one for one in versions if ("content-type", "text/csv") in one.headers and key[-1] != "/"]:
+                assert all(one in remaining for one in foreign), f"{name}/{key}: a foreign version has changed"
+                added = {one[:2] for one in remaining} - {one[:2] for one in versions}
+                assert not added, f"{name}/{key}: a version was stored next to a foreign one"
+            for one in (one for one in versions if ("owner", "they") in one.tags):
+                same = [other.tags for other in remaining if other.version_id == one.version_id]
+                assert same == [one.tags] or (deletes and not same), f"{name}/{key}: a foreign tag is gone"
 
     def judge_protections(self, name, before, after, plan, is_named):
         if after is ABSENT:

@@ -11,9 +11,10 @@ from functools import cache, cached_property, partial
 from api.client.s3 import s3_path
 from api.migration.exporting import exposure
 from api.migration.exporting.comparison import BucketComparison, ComparedKey
+from api.migration.exporting.conflicts import parse_tags
 from api.migration.exporting.difference import Placement, has_same_id_and_date
 from api.migration.exporting.features import get_target_versioning, lists_versions
-from api.migration.exporting.keys import ObjectKeyExporter, why_not_overwrite
+from api.migration.exporting.keys import ObjectKeyExporter
 from api.migration.exporting.options import Consent
 from api.migration.exporting.results import BucketPlan, Plan
 from api.migration.exporting.settings import BucketSettingsExporter, fetch_target_setting, read_public_acl_grants
@@ -85,23 +86,27 @@ class BucketExport(TargetBucket):
     def _add_key_to_plan(self, found: ComparedKey, sizes: BucketPlan, plan: Plan, *, has_lock: bool) -> None:
         difference, name = found.difference, f"{self._name}/{found.key}"
         sizes.equal += len(difference.pairs)
-        tags = ((version.tags, copy.tags) for version, copy in difference.pairs)
-        sizes.retagged += sum(None not in pair and pair[0] != pair[1] for pair in tags)
+        conflicts = self._make_conflict_finder(found)
+        for version, copy in difference.pairs:
+            if version.tags is not None and copy.tags is not None and version.tags != copy.tags:
+                if why := conflicts.why_tags_stay(copy, parse_tags(copy.tags), parse_tags(version.tags)):
+                    plan.failed.add(name, why)
+                sizes.retagged += not why
         sizes.surplus += len(difference.surplus)
         sizes.kept += self._add_surplus_to_plan(found, plan, has_lock=has_lock)
         if difference.withheld:
             plan.failed.add(name, _SSE_C_MESSAGE)
-        if why := why_not_overwrite(difference, found.copied, self._consent, self._provenance):
+        if why := self._why_key_stays(found):
             plan.failed.add(name, why)
             return
         for version in difference.missing:
             sizes.add(version.size)
-        if not all(self._provenance.had_version(self._name, one, found.copied) for one in difference.overwritten):
+        if self._consent.covers_foreign and conflicts.describe_foreign_replaced(difference):
             sizes.surplus += 1
             plan.surplus_versions.add(name, "it is replaced by a different object of this cluster")
 
     def _removes_null_marker(self, found: ComparedKey) -> bool:
-        return bool(select_null_markers((*self._split_surplus(found)[0], *found.difference.replaced.values())))
+        return bool(select_null_markers((*self._split_surplus(found)[0], *self._select_replaced_null_markers(found))))
 
     def revoke_outdated_grants(self) -> None:
         """Revoke the grants that the target's bucket has from this cluster, and that this cluster has revoked."""
@@ -273,7 +278,7 @@ class BucketExport(TargetBucket):
                         self._workers.submit(partial(keys.update_tags_and_lock, version, copy, tags=tags))
                 if difference.withheld:
                     report.add_failed_item(name, _SSE_C_MESSAGE)
-                if why := why_not_overwrite(difference, found.copied, self._consent, self._provenance):
+                if why := self._why_key_stays(found):
                     report.add_conflict(name, why)
                 elif found.obstacle:
                     report.add_failed_item(name, found.obstacle)
@@ -292,6 +297,7 @@ class BucketExport(TargetBucket):
             difference, name = found.difference, f"{self._name}/{found.key}"
             counts.add(ObjectCounts(len(found.source), len(difference.pairs), len(difference.surplus)))
             omitted += len(difference.omitted)
+            self._record_pairs(found)
             for version, copy in difference.pairs:
                 record_id = lost_features_record_id(copy_record_id(copy.version_id, copy.etag))
                 lost = found.copied.get(record_id, "").splitlines()

@@ -4,20 +4,20 @@ import contextlib
 import hashlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import NamedTuple
 
-from api.client.s3 import S3Client, s3_path
-from api.core.encryption.headers import SSE
+from api.client.s3 import S3Client
+from api.migration.exporting.conflicts import VersionReader
 from api.migration.exporting.difference import KeyDifference, Placement, compare_key_versions, to_minio_version_id
 from api.migration.exporting.features import CurrentObjectsInventory, TargetFeatures, lists_versions
+from api.migration.exporting.provenance import without_rewritten_copies
 from api.migration.exporting.stores import TargetKind
 from api.migration.importing.alignment import copy_record_id
 from api.migration.importing.buckets import merge_listings
 from api.migration.importing.inventory import UNLISTED_VERSION_ID, Inventory
 from api.migration.importing.listing import NULL, Version, Versions, head_version
 from api.migration.importing.record import ImportRecord
-from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
-from api.steward.replication.comparison import normalize_header_value
 from cluster.errors import Refused
 
 _EMPTY_ETAG = hashlib.md5(usedforsecurity=False).hexdigest()
@@ -73,7 +73,7 @@ class BucketComparison:
             copies = self.record.scan(self.bucket)
             for key, source, listed in merge_listings(iter(self.here or ()), iter(there or ())):
                 target = listed if there is None else self._add_unlisted_versions(key, source, listed, there)
-                copied = copies(key) if target else {}
+                copied = without_rewritten_copies(copies(key), target) if target else {}
                 if self.kind == "plain":
                     target = correct_listed_versions(self.target, self.bucket, target)
                     target = tuple(self._correct_etag(one, copied) if copied or source else one for one in target)
@@ -144,7 +144,9 @@ class BucketComparison:
         self, source: Versions, target: Versions, copied: Mapping[str, str], placement: Placement
     ) -> KeyDifference:
         """Compare one key. A store that assigns its own ids may have an object with the same content from another
-        writer. So a copy that the record lacks must also have the same headers."""
+        writer. So a copy that the record lacks must also have the same headers, and no tags of its own."""
+        reader = VersionReader(self.source, self.target, self.bucket, placement)
+        is_same = partial(reader.has_same_metadata, needs_encryption=True)
         while True:
             found = compare_key_versions(source, target, copied, self.kind, placement)
             unrecorded = (
@@ -152,28 +154,10 @@ class BucketComparison:
                 for version, copy in (found.pairs if self.kind == "plain" else ())
                 if not copy.marker and copy_record_id(copy.version_id, copy.etag) not in copied
             )
-            other = next((copy for version, copy in unrecorded if not self._has_same_headers(version, copy)), None)
+            other = next((copy for version, copy in unrecorded if not is_same(version, copy)), None)
             if other is None:
                 return found
             target = tuple(replace(one, unreadable=True) if one == other else one for one in target)
-
-    def _has_same_headers(self, version: Version, copy: Version) -> bool:
-        path, shown = s3_path(self.bucket, version.key), []
-        for client, one in ((self.source, version), (self.target, copy)):
-            is_current = client is self.target and self.placement != "versions" and one.version_id == NULL
-            try:
-                found = client.call_for_headers("HEAD", path, query={} if is_current else {"versionId": one.version_id})
-            except Refused:
-                return False
-            shown.append({name.lower(): normalize_header_value(value) for name, value in found.items()})
-        ours, theirs = shown
-        names = {
-            "content-type",
-            *CONTENT_HEADERS,
-            REDIRECT,
-            *(one for one in ours | theirs if one.startswith(METADATA)),
-        }
-        return all(ours.get(name) == theirs.get(name) for name in names) and (SSE in theirs or SSE not in ours)
 
 
 def correct_listed_versions(target: S3Client, bucket: str, listed: Versions) -> Versions:

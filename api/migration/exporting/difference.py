@@ -65,16 +65,6 @@ class KeyDifference:
     withheld: Versions
     omitted: Versions
 
-    @property
-    def overwritten(self) -> Versions:
-        """The target's objects that sending would destroy, and whose content this cluster does not have."""
-        contents = {(one.etag, one.size) for one in self.missing}
-        return tuple(
-            one
-            for one in self.replaced.values()
-            if one.version_id == NULL and not one.marker and (one.etag, one.size) not in contents
-        )
-
 
 def to_minio_version_id(version_id: str) -> str:
     """Convert a version id to a UUID, the only format that MinIO accepts. MinIO also finds a UUID by its digits without

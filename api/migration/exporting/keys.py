@@ -8,12 +8,13 @@ from functools import partial
 from api.client.s3 import s3_path
 from api.client.s3_writes import put_object_subresource, strengthen_object_lock, tagging_document
 from api.migration.exporting.comparison import correct_listed_versions
+from api.migration.exporting.conflicts import ConflictFinder, VersionReader
 from api.migration.exporting.difference import CopyIdentity, KeyDifference, Placement, compare_key_versions
 from api.migration.exporting.encryption import TargetEncryption
 from api.migration.exporting.exposure import is_readable_without_key
 from api.migration.exporting.features import TargetFeatures
 from api.migration.exporting.options import Consent
-from api.migration.exporting.provenance import Provenance
+from api.migration.exporting.provenance import Provenance, date_record_id, tags_record_id, without_rewritten_copies
 from api.migration.exporting.results import ExportReport
 from api.migration.exporting.stores import VERSION_ID_HEADER, TargetKind, reword_message_for_export
 from api.migration.exporting.transfer import ExportTransfer
@@ -23,12 +24,13 @@ from api.migration.importing.listing import (
     NULL,
     Version,
     Versions,
+    encode_tags,
     head_version,
     list_key_versions,
     list_versions,
     list_versions_with_tags,
 )
-from api.migration.importing.metadata import fetch_active_lock, fetch_tags_if_different
+from api.migration.importing.metadata import fetch_active_lock, fetch_tags
 from api.migration.importing.record import ImportRecord
 from api.migration.importing.transfer import WorkerClients
 from api.protocols.s3.formats.locks import BYPASS, write_legal_hold, write_retention
@@ -95,9 +97,6 @@ class ObjectKeyExporter:
             if why := self.features.why_key_unsupported(stores.target, key):
                 raise Refused("TargetLacks", why)
             difference = self._relist_and_compare_key(key, stores) if is_repeated else listed
-            copied = self.record.get_copies(self.bucket, key) if difference.replaced else {}
-            if why := why_not_overwrite(difference, copied, self.consent, self.provenance):
-                raise Refused("OnlyCopy", why)
             for version, identity in difference.missing.items():
                 if (before := difference.replaced.get(identity.version_id)) is not None:
                     self._delete_to_reuse_version_id(version, identity, before, stores)
@@ -142,24 +141,34 @@ class ObjectKeyExporter:
 
     def update_tags_and_lock(self, version: Version, copy: Version, stores: WorkerClients, *, tags: bool) -> None:
         """Update the retention and legal hold of a copy to match its original. With `tags`, also update its tags."""
-        source, target = stores.source, stores.target
-        path = s3_path(self.bucket, copy.key)
 
         def attempt(_: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # the version was deleted after the listing
                 change()
 
         def change() -> None:
-            other = None
-            if tags and not self.features.why_no_tags(target):
-                other = fetch_tags_if_different(source, target, self.bucket, version, copy, versioned=self.versioned)
-            if other is not None:
-                query = {"tagging": ""} | self._version_query(copy)
-                put_object_subresource(target, path, query, tagging_document(other), _NO_EVENT_HEADERS[self.kind])
-            if (self.has_lock and self._update_object_lock(version, copy, stores)) or other is not None:
+            is_retagged = tags and self._update_tags(version, copy, stores)
+            if (self.has_lock and self._update_object_lock(version, copy, stores)) or is_retagged:
                 self.report.count_updated_tags_or_lock()
 
         self._run_with_retries(copy.key, stores, attempt, "cannot update its tags or object lock: ")
+
+    def _update_tags(self, version: Version, copy: Version, stores: WorkerClients) -> bool:
+        """Give a copy the tags of its original, and return whether they have changed. Foreign tags are reported."""
+        if self.features.why_no_tags(stores.target):
+            return False
+        path, which = s3_path(self.bucket, copy.key), self._version_query(copy)
+        wanted = fetch_tags(stores.source, path, {"versionId": version.version_id} if self.versioned else {})
+        current, copied = fetch_tags(stores.target, path, which), self.record.get_copies(self.bucket, copy.key)
+        if why := self._make_conflict_finder(copied, stores).why_tags_stay(copy, {*current.items()}, {*wanted.items()}):
+            self.report.add_conflict(f"{self.bucket}/{copy.key}", why)
+            return False
+        if wanted != current:
+            document, quiet = tagging_document(wanted), _NO_EVENT_HEADERS[self.kind]
+            put_object_subresource(stores.target, path, which | {"tagging": ""}, document, quiet)
+        if copied.get(tags_record_id(copy)) != encode_tags(wanted):
+            self.record.add(self.bucket, copy.key, [(tags_record_id(copy), encode_tags(wanted))])
+        return wanted != current
 
     def _update_object_lock(self, version: Version, copy: Version, stores: WorkerClients) -> bool:
         target, quiet = stores.target, _NO_EVENT_HEADERS[self.kind]
@@ -191,6 +200,7 @@ class ObjectKeyExporter:
         return error is None
 
     def _relist_and_compare_key(self, key: str, stores: WorkerClients) -> KeyDifference:
+        """Compare a key again before a retry. Raises Refused (OnlyCopy) if it has got a foreign version."""
         source = list_key_versions(stores.source, self.bucket, key, list_versions_with_tags)
         if self.placement == "replace" and self.kind == "plain":
             target = tuple(filter(None, [head_version(stores.target, self.bucket, key)]))
@@ -199,7 +209,15 @@ class ObjectKeyExporter:
             listing = list_versions if self.kind == "plain" else list_versions_with_tags
             target = list_key_versions(stores.target, self.bucket, key, listing)
             target = correct_listed_versions(stores.target, self.bucket, target) if self.kind == "plain" else target
-        return compare_key_versions(source, target, self.record.get_copies(self.bucket, key), self.kind, self.placement)
+        copied = without_rewritten_copies(self.record.get_copies(self.bucket, key), target)
+        difference = compare_key_versions(source, target, copied, self.kind, self.placement)
+        if why := self._make_conflict_finder(copied, stores).why_key_stays(difference, target):
+            raise Refused("OnlyCopy", why)
+        return difference
+
+    def _make_conflict_finder(self, copied: Mapping[str, str], stores: WorkerClients) -> ConflictFinder:
+        reader = VersionReader(stores.source, stores.target, self.bucket, self.placement)
+        return ConflictFinder(reader, self.consent, self.provenance, copied)
 
     def _delete_to_reuse_version_id(
         self, version: Version, identity: CopyIdentity, before: Version, stores: WorkerClients
@@ -233,7 +251,7 @@ class ObjectKeyExporter:
             original = OriginalAttributes(identity.version_id, identity.date_ms, version.etag)
         elif self.kind == "minio":
             headers = headers | _minio_replication_headers(version, identity, versioned=self.versioned)
-        copied = ExportTransfer(
+        transfer = ExportTransfer(
             stores,
             self.record,
             self.bucket,
@@ -250,14 +268,17 @@ class ObjectKeyExporter:
             encryption=self.encryption,
             target_has_lock=self.target_has_lock,
             copy_id=identity.version_id,
-        ).run()
-        record_entries = [(copied.record_id, source_record_id(version))]
+        )
+        copied = transfer.run()
+        version_id, _, etag = copied.record_id.partition(" ")
+        copy = replace(version, version_id=version_id, etag=etag)
+        record_entries = [(copied.record_id, source_record_id(version)), (tags_record_id(copy), transfer.sent_tags)]
+        record_entries += [(date_record_id(copy), "")] if version_id == NULL else []
         if copied.lost or lost_features_record_id(copied.record_id) in self.record.get_copies(self.bucket, version.key):
             record_entries.append((lost_features_record_id(copied.record_id), "\n".join(copied.lost)))
         self.record.add(self.bucket, version.key, record_entries)
         self.report.count_copied_object(version.size, read_twice=False)
-        version_id, _, etag = copied.record_id.partition(" ")
-        return replace(version, version_id=version_id, etag=etag)
+        return copy
 
     def _require_removable_lock(self, copy: Version, stores: WorkerClients) -> Lock:
         """Return the active lock of a version at the target. Raises Refused (ObjectLocked) if the lock must stay."""
@@ -291,16 +312,6 @@ class ObjectKeyExporter:
         store, which may not accept the id `null`."""
         is_current = self.kind == "plain" and not self.target_is_versioned
         return {} if is_current else {"versionId": copy.version_id}
-
-
-def why_not_overwrite(
-    difference: KeyDifference, copied: Mapping[str, str], consent: Consent, provenance: Provenance
-) -> str:
-    """Return why the missing versions of a key must not replace the target's versions, or an empty string. `copied`
-    contains the key's entries in the export's record."""
-    is_own = all(provenance.had_version(consent.bucket, one, copied) for one in difference.overwritten)
-    why = consent.why_not_replace(is_own=is_own) if difference.replaced else ""
-    return why and f"the target has a different object with this key: {why}"
 
 
 def why_lock_stays(lock: Lock, consent: Consent) -> str:

@@ -17,7 +17,7 @@ from functools import cached_property
 from api.client.s3 import S3Client
 from api.migration.exporting.takeover import TakenOverData
 from api.migration.importing.alignment import copy_record_id, source_record_id
-from api.migration.importing.listing import Version, list_buckets_with_dates
+from api.migration.importing.listing import NULL, Version, Versions, list_buckets_with_dates
 from api.migration.importing.record import CopiedSetting, ImportRecord, import_record_path
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
@@ -33,6 +33,30 @@ that the export has created, or a value that the export has set for the duration
 
 _STORE_DEFAULT = "default of the target"
 """Replaces `_PROVISIONAL` for a default that has remained after the first export, and so protects the bucket."""
+
+
+def tags_record_id(copy: Version) -> str:
+    """Return the name of the record's entry with the tags that a copy last had in common with its original."""
+    return f" tags {copy_record_id(copy.version_id, copy.etag)}"
+
+
+def date_record_id(copy: Version) -> str:
+    """Return the name of the record's entry with the date of a copy whose id is `null`, in Unix milliseconds. The entry
+    is empty until the copy has been listed."""
+    return f" date {copy_record_id(copy.version_id, copy.etag)}"
+
+
+def without_rewritten_copies(copied: Mapping[str, str], target: Versions) -> Mapping[str, str]:
+    """Return a key's entries in the export's record, without a copy that somebody has replaced by the same bytes. The
+    new object has the same id and ETag, but another date and possibly other headers."""
+    for copy in (one for one in target if one.version_id == NULL and one.modified_ms is not None):
+        if recorded := copied.get(date_record_id(copy)):
+            dates_ms = int(recorded), copy.modified_ms or 0
+            unit_ms = 1 if all(one % 1000 for one in dates_ms) else 1000  # a HEAD response has whole seconds
+            if dates_ms[0] // unit_ms != dates_ms[1] // unit_ms:
+                record_id = copy_record_id(copy.version_id, copy.etag)
+                return {name: value for name, value in copied.items() if not name.endswith(record_id)}
+    return copied
 
 
 def open_import_records(
@@ -61,10 +85,13 @@ class Provenance:
     def had_version(self, bucket: str, version: Version, copied: Mapping[str, str]) -> bool:
         """Return whether this cluster once had a version of the target. `copied` contains the key's entries in the
         export's record. Thread-safe."""
-        return (
-            copy_record_id(version.version_id, version.etag) in copied
-            or any(source_record_id(version) in one.get_copies(bucket, version.key).values() for one in self._imports)
-            or (self._takeover is not None and self._takeover.has_version(bucket, version))
+        return copy_record_id(version.version_id, version.etag) in copied or self.has_imported(bucket, version)
+
+    def has_imported(self, bucket: str, version: Version) -> bool:
+        """Return whether an import or a takeover has copied a version of the target. Thread-safe."""
+        record_id = source_record_id(version)
+        return any(record_id in one.get_copies(bucket, version.key).values() for one in self._imports) or (
+            self._takeover is not None and self._takeover.has_version(bucket, version)
         )
 
     def had_bucket(self, bucket: str) -> bool:

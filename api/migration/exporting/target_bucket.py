@@ -7,12 +7,13 @@ from functools import partial
 
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.exporting.comparison import BucketComparison, ComparedKey
+from api.migration.exporting.conflicts import ConflictFinder, VersionReader
 from api.migration.exporting.difference import Placement
 from api.migration.exporting.encryption import TargetEncryption
 from api.migration.exporting.features import TargetFeatures, get_target_versioning, lists_versions
 from api.migration.exporting.keys import ObjectKeyExporter, why_lock_stays
 from api.migration.exporting.options import Consent
-from api.migration.exporting.provenance import Provenance
+from api.migration.exporting.provenance import Provenance, date_record_id, tags_record_id
 from api.migration.exporting.results import ExportReport, Plan
 from api.migration.exporting.settings import fetch_target_setting
 from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind
@@ -81,12 +82,24 @@ class TargetBucket:
             **flags,
         )
 
+    def _make_conflict_finder(self, found: ComparedKey) -> ConflictFinder:
+        reader = VersionReader(self._source, self._target, self._name, found.placement)
+        return ConflictFinder(reader, self._consent, self._provenance, found.copied)
+
+    def _why_key_stays(self, found: ComparedKey) -> str:
+        return self._make_conflict_finder(found).why_key_stays(found.difference, found.target)
+
+    def _select_replaced_null_markers(self, found: ComparedKey) -> Versions:
+        markers = select_null_markers(found.difference.replaced.values())
+        return () if not markers or self._why_key_stays(found) else markers
+
     def _split_surplus(self, found: ComparedKey) -> tuple[Versions, dict[Version, str]]:
         """Split the versions that exist only at the target into those to remove, and those that stay, with reasons."""
         removed, kept = [], dict[Version, str]()
+        conflict = self._why_key_stays(found) if found.difference.surplus else ""
         for copy in found.difference.surplus:
             is_own = self._consent.covers_foreign or self._provenance.had_version(self._name, copy, found.copied)
-            if why := self._consent.why_not_remove(is_own=is_own):
+            if why := self._consent.why_not_remove(is_own=is_own) or conflict:
                 kept[copy] = why
             elif copy.marker and any(not one.marker for one in kept):
                 kept[copy] = "this delete marker hides a version that stays"
@@ -130,7 +143,7 @@ class TargetBucket:
                 for copy, why in kept.items():
                     self._report.kept.add(self._describe(copy), why)
                 if comparison.kind == "minio" and not self._consent.registered_as:
-                    copies += select_null_markers(found.difference.replaced.values())
+                    copies += self._select_replaced_null_markers(found)
                     if select_null_markers(copies):
                         before_null_marker()
                 if copies:
@@ -138,10 +151,15 @@ class TargetBucket:
                     self._workers.submit(partial(keys.remove, copies))
 
     def _record_pairs(self, found: ComparedKey) -> None:
-        """Record the pairs that the record lacks, as evidence that this cluster had these versions."""
-        pairs = found.difference.pairs
-        entries = ((copy_record_id(copy.version_id, copy.etag), source_record_id(one)) for one, copy in pairs)
-        if new := [(copy, original) for copy, original in entries if found.copied.get(copy) != original]:
+        """Record the pairs with their dates and tags, as evidence that this cluster had these versions."""
+        entries = {}
+        for version, copy in found.difference.pairs:
+            entries[copy_record_id(copy.version_id, copy.etag)] = source_record_id(version)
+            if copy.version_id == NULL and copy.modified_ms is not None:
+                entries[date_record_id(copy)] = str(copy.modified_ms)
+            if version.tags is not None and version.tags == copy.tags:
+                entries[tags_record_id(copy)] = version.tags
+        if new := [(name, value) for name, value in entries.items() if found.copied.get(name) != value]:
             self._provenance.record.add(self._name, found.key, new)
 
     @contextlib.contextmanager

@@ -82,6 +82,11 @@ class ExportTransfer(Transfer):
         version_id = shown.get("x-amz-version-id", version_id) if which else NULL
         return CopyResult(copy_record_id(version_id, etag), lost)
 
+    @property
+    def sent_tags(self) -> str:
+        """The tags that `run` has sent, in the format of the header `x-amz-tagging`."""
+        return self._sent_headers.get("x-amz-tagging", "")
+
     def _describe_dropped_headers(self, copy_headers: Message) -> list[str]:
         sent = {
             name.removeprefix("quoted:"): unquote(value) for name, value in self._sent_headers.items() if ":" in name

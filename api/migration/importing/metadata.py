@@ -52,7 +52,7 @@ def build_copy_headers(
         lost.append("retention and legal holds of objects")
     if given.get("x-amz-tagging-count", "0") != "0":
         with _record_feature_if_refused("tags of objects", lost):
-            headers["x-amz-tagging"] = tagging_header(_fetch_tags(client, path, version_query))
+            headers["x-amz-tagging"] = tagging_header(fetch_tags(client, path, version_query))
     if has_acls:
         with _record_feature_if_refused("access control lists of objects", lost):
             if read_acl(client, path, version_query).grants:
@@ -65,8 +65,8 @@ def fetch_tags_if_different(
 ) -> dict[str, str] | None:
     """Return the tags of the original, or None if its copy has the same tags. Raises the errors of both stores."""
     path = s3_path(bucket, original.key)
-    wanted = _fetch_tags(source, path, {"versionId": original.version_id} if versioned else {})
-    is_equal = encode_tags(wanted) == copy.tags or wanted == _fetch_tags(target, path, {"versionId": copy.version_id})
+    wanted = fetch_tags(source, path, {"versionId": original.version_id} if versioned else {})
+    is_equal = encode_tags(wanted) == copy.tags or wanted == fetch_tags(target, path, {"versionId": copy.version_id})
     return None if is_equal else wanted
 
 
@@ -81,7 +81,8 @@ def _record_feature_if_refused(what: str, lost: list[str]) -> Iterator[None]:
             lost.append(f"{what}, which the source refuses to show")
 
 
-def _fetch_tags(client: S3Client, path: str, version_query: dict[str, str]) -> dict[str, str]:
+def fetch_tags(client: S3Client, path: str, version_query: dict[str, str]) -> dict[str, str]:
+    """Return the tags of a version. Raises the errors of the store."""
     tags = None
     with suppress_refused("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty tag set instead of an error
         tags = client.get_xml(path, version_query | {"tagging": ""}).find("TagSet")

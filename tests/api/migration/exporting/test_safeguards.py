@@ -11,7 +11,7 @@ from tests.http_response import HttpResponse
 from tests.migration import exporting
 from tests.migration.export_oracle import contents, list_buckets, read_bucket
 from tests.migration.exporting import HOLD, WITH_LOCK, empty_cluster, export, run_command, set_policy, statement
-from tests.migration.filling import admin, put
+from tests.migration.filling import admin, configure, put
 
 pytestmark = pytest.mark.exhaustive
 
@@ -68,6 +68,57 @@ def test_delete_removes_only_what_the_cluster_once_had_unless_the_bucket_is_name
 
     export(here, there, *DELETE, *(f"--make-equal={name}" for name in ("shop", "shared", "theirs")))
     assert (list_buckets(there), contents(read_bucket(there, "shop"))) == ({"shop"}, {("both", b"/shop/both")})
+
+
+@pytest.mark.parametrize("keeps_ids", [True, False])
+@blocking
+def test_a_key_with_a_foreign_version_is_not_touched_until_the_bucket_is_named(here, there, keeps_ids):
+    fill(there, "/shop", "/shop/hidden", "/shop/older")
+    fill(here, "/shop")
+    exporting.set_versioning(here, "shop")
+    for key in ("hidden", "older", "newer", "ours"):
+        put(here, f"/shop/{key}", b"ours")
+    here.must("DELETE", "/shop/hidden")
+    fill(there, "/shop/newer")
+    before = read_bucket(there, "shop").objects
+    with proxy(there, hides_trilith=not keeps_ids) as target:
+        for words in ((), DELETE):
+            report = export(here, target, *words, code=8)
+            assert (report["present"], sorted(report["errors"])) == (1, ["shop/hidden", "shop/newer", "shop/older"])
+            assert read_bucket(there, "shop").objects.items() >= before.items()
+        export(here, target, *DELETE, "--make-equal=shop")
+    assert contents(read_bucket(there, "shop")) == contents(read_bucket(here, "shop"))
+
+
+def set_tag(store, path, name):
+    configure(store, path, "tagging", "Tagging", f"<TagSet><Tag><Key>{name}</Key><Value>1</Value></Tag></TagSet>")
+
+
+@pytest.mark.parametrize("keeps_ids", [True, False])
+@blocking
+def test_foreign_headers_and_tags_stay_on_an_object_with_the_same_bytes(here, there, keeps_ids):
+    own = {"content-type": "text/csv", "cache-control": "no-store", "x-amz-meta-a": "b", "x-amz-tagging": "a=b"}
+    later = ("rewritten", "tagged", "tagged-and-changed")
+    fill(here, "/shop", *(f"/shop/{key}" for key in (*own, *later, "same", "retagged")))
+    set_tag(here, "shop/retagged", "old")
+    fill(there, "/shop", "/shop/same")
+    for name, value in own.items():
+        put(there, f"/shop/{name}", f"/shop/{name}", {name: value})
+    with proxy(there, hides_trilith=not keeps_ids) as target:
+        assert {*export(here, target, code=8)["errors"]} == {f"shop/{key}" for key in own}
+        put(there, "/shop/rewritten", "/shop/rewritten", {"x-amz-meta-a": "b"})
+        for store, key in ((there, "tagged"), (there, "tagged-and-changed"), (here, "retagged")):
+            set_tag(store, f"shop/{key}", "new")
+        put(here, "/shop/tagged-and-changed", b"changed")
+        foreign = {key: one for key, one in read_bucket(there, "shop").objects.items() if key in (*own, *later)}
+        report = export(here, target, code=8)
+        assert (report["retagged"], {*report["errors"]}) == (1, {f"shop/{key}" for key in foreign})
+        for key in (*own, "rewritten"):
+            here.must("DELETE", f"/shop/{key}")
+        export(here, target, *DELETE, code=8)
+        assert read_bucket(there, "shop").objects.items() >= foreign.items()
+        export(here, target, *DELETE, "--make-equal=shop")
+    assert read_bucket(there, "shop").objects == read_bucket(here, "shop").objects
 
 
 @blocking
