@@ -32,7 +32,7 @@ class SkippedObjects:
     """The objects that a command skipped after an error, while it continued with the other objects."""
 
     def __init__(self, what: str = "could not be transferred") -> None:
-        self._what = what
+        self.what = what
         self.errors: dict[str, TrilithError] = {}
 
     @contextlib.contextmanager
@@ -54,7 +54,7 @@ class SkippedObjects:
     def exit_if_any_skipped(self) -> None:
         """If any objects were skipped, list their errors on standard error and exit with INCOMPLETE."""
         if self.errors:
-            print_message(f"trilith: {len(self.errors)} {self._what}:")
+            print_message(f"trilith: {len(self.errors)} {self.what}:")
             for name, error in self.errors.items():
                 print_message(f"  {escape_for_terminal(name)}: {error.code}: {escape_for_terminal(error.message)}")
             sys.exit(CommandExit.INCOMPLETE)

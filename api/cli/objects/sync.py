@@ -34,7 +34,12 @@ from api.cli.objects.objects import (
     list_files_to_upload,
     require_objects_below_prefix,
 )
-from api.cli.objects.sync_safeguards import ProtectedFolders, backup_prefixes, find_unmounted_folders
+from api.cli.objects.sync_safeguards import (
+    ProtectedFolders,
+    backup_prefixes,
+    find_unmounted_folders,
+    record_mount_points,
+)
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
@@ -151,6 +156,11 @@ def _is_upload_direction(source: str, target: str) -> bool:
         kinds = [kind or ("bucket" if known == "folder" else "folder") for kind in kinds]
     elif kinds == [None, None]:
         kinds = ["folder" if Path(text).is_dir() else "bucket" for text in (source, target)]
+        if "folder" not in kinds:
+            raise click.UsageError(
+                f"there is no folder {source!r}; if that is a bucket, write ./{target} to download it into a new "
+                "folder (`trilith cp -r` copies between buckets)"
+            )
     if kinds[0] == kinds[1]:
         raise click.UsageError(
             f"one of {source!r} and {target!r} must be a folder and the other a bucket; write ./FOLDER or "
@@ -246,6 +256,8 @@ def _select_objects_to_delete(
         return []
     for backup in sorted(kept_backups):
         _print_kept_folder(f"{target.bucket}/{backup} is a full backup")
+    if unmounted:
+        skipped.what = f"{'folder' if len(unmounted) == 1 else 'folders'} prevented --delete"
     for one in unmounted:
         skipped.errors[one] = Refused(
             "NotMounted",
@@ -329,6 +341,8 @@ def _sync_to_folder(
         result.done.append(("fetch", str(file), entry.size))
 
     fetch_objects_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
+    if not options.plan:
+        record_mount_points(folder, source, (key.removeprefix(prefix) for key in remote_objects))
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
         _delete_extra_files(folder, kept, protected, options, result)

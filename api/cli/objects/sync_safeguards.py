@@ -1,8 +1,8 @@
 """Finds what `trilith sync` must keep although its source does not have it.
 
-* An upload deletes no objects while a drive of the source may be unmounted. Each upload records the mount points of its
-  files under `$XDG_STATE_HOME/trilith/mounts/`, so it can tell an unmounted drive from a folder that was emptied.
-  Without such a record, any folder without files may be a mount point.
+* An upload deletes no objects while a drive of the source may be unmounted. Each upload and download records the
+  mount points of its files under `$XDG_STATE_HOME/trilith/mounts/`, so an upload can tell an unmounted drive from a
+  folder that was emptied. Without such a record, any folder without files may be a mount point.
 * A download neither deletes nor replaces the files of a cluster.
 * Neither direction deletes a full backup, unless the source has a backup under the same name.
 """
@@ -71,6 +71,14 @@ def find_unmounted_folders(
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             path.write_bytes(msgspec.json.encode(record))
     return [] if forget else sorted(unmounted | empty)
+
+
+def record_mount_points(folder: Path, source: Name, names: Iterable[str]) -> None:
+    """Record the mount points of a downloaded folder for later uploads. `names` are the objects' relative names."""
+    has_file = {name: os.path.isfile(folder / name) for name in names if all(map(is_valid_file_name, name.split("/")))}
+    files = (folder / name for name, exists in has_file.items() if exists)
+    missing = (name for name, exists in has_file.items() if not exists)
+    find_unmounted_folders(folder, source, files, missing, forget=False, read_only=False)
 
 
 def _parent_folders(root: Path, names: Iterable[str]) -> set[str]:

@@ -70,6 +70,31 @@ async def test_an_empty_folder_is_a_possible_mount_point_if_no_upload_has_seen_i
         assert await keys(trilith) == ["a"]
 
 
+@pytest.mark.exhaustive
+async def test_a_download_records_which_folders_are_mount_points(tmp_path, monkeypatch):
+    copy, mounts = tmp_path / "copy", {str(tmp_path / "copy" / "disk")}
+    monkeypatch.setattr(sync_safeguards, "_is_mounted", mounts.__contains__)
+    write(tmp_path / "original", "a", "disk/b", "emptied/c")
+    up = ("sync", str(copy), "default", "--delete")
+    async with commands() as (trilith, _):
+        await trilith("sync", str(tmp_path / "original"), "default")
+        await trilith("sync", "default", str(copy))
+        for name in ("disk/b", "emptied/c"):
+            (copy / name).unlink()
+        mounts.clear()
+        assert f"1 folder prevented --delete:\n  {copy}/disk: NotMounted" in (await trilith(*up, code=8)).stderr
+        mounts.add(str(copy / "disk"))
+        await trilith(*up)
+        assert await keys(trilith) == ["a"]
+
+
+@pytest.mark.exhaustive
+async def test_a_missing_source_folder_is_named(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with commands() as (trilith, _):
+        assert "there is no folder 'absent'" in (await trilith("sync", "absent", "default", code=2)).stderr
+
+
 async def test_an_empty_argument_is_not_the_current_folder(tmp_path, monkeypatch):
     write(tmp_path, "mine")
     monkeypatch.chdir(tmp_path)
