@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from api.cli.importing.printing import format_identity_counts
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
 from api.client.endpoint import find_connection_settings
@@ -55,7 +56,7 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     if as_json:
         print_json({"created": result.created, "existing": result.existing, "left_out": left_out})
     else:
-        click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in result.created.items()))
+        click.echo(f"created: {format_identity_counts(result.created)}")
         if result.existing:
             click.echo(f"unchanged, because they already exist: {escape_for_terminal(', '.join(result.existing))}")
         for name, reason in left_out.items():

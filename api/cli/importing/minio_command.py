@@ -9,7 +9,12 @@ from pathlib import Path
 
 import click
 
-from api.cli.importing.printing import print_import_plan, print_report_and_set_exit_code, with_progress_output
+from api.cli.importing.printing import (
+    format_identity_counts,
+    print_import_plan,
+    print_report_and_set_exit_code,
+    with_progress_output,
+)
 from api.cli.importing.s3_command import jobs_option
 from api.cli.options import allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
@@ -27,6 +32,7 @@ from api.migration.minio.drives.volume_import import import_scanned_drives
 from api.migration.minio.server.ranges import expand_ranges
 from api.migration.minio.takeover.findings import read_minio_data_and_settings
 from api.migration.minio.takeover.plan import (
+    TAKEOVER_MODE_VARIABLE,
     TakeoverPlan,
     format_section,
     is_move_takeover_requested,
@@ -69,8 +75,8 @@ def minio(
     Give the same FOLDERS as for `minio server`, and set MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_KMS_SECRET_KEY
     to the values that MinIO used. The command only reads the folders. Run it again to resume.
 
-    Without a running cluster, --plan shows how `trilith server` would take over the folders: by copying the data, or by
-    moving it with TRILITH_TAKEOVER=move.
+    If TRILITH_TAKEOVER is set or no cluster is running, --plan shows how `trilith server` would take over the folders:
+    by copying the data, or by moving it with TRILITH_TAKEOVER=move.
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
@@ -79,7 +85,10 @@ def minio(
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
     options = Options(jobs=jobs, tags=tags, allow_public=allow_public)
     if plan:
-        cluster, reason = _find_cluster_for_plan(directory, endpoint)
+        if is_move_takeover_requested() is None or directory or endpoint or buckets or no_users:
+            cluster, reason = _find_cluster_for_plan(directory, endpoint)
+        else:
+            cluster, reason = None, f"{TAKEOVER_MODE_VARIABLE} is set"
         planned = plan_import(make_volume_source(volume), cluster, buckets, options)
         if cluster is None and not buckets and not no_users:
             print_message(f"{reason}, so this is the plan for `trilith server` on these folders")
@@ -108,7 +117,7 @@ def minio(
     if scan_minio_drives(volume, buckets, users=False).fingerprint != found.fingerprint:
         report.add_failed_item("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
-        click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in outcome.created.items()))
+        click.echo(f"created: {format_identity_counts(outcome.created)}")
     print_report_and_set_exit_code(report, as_json=as_json, more={"created": outcome.created})
 
 
@@ -190,7 +199,7 @@ def _print_import_plan_and_set_exit_code(
     printed = plan if as_json else replace(plan, lack_of_space="")
     print_import_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
-        lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
+        lines = [format_identity_counts(counts)]
         lines += [] if root else [f"expected time: {human_seconds(seconds)}"]
         lines += [f"note: {remark}" for remark in notes]
         lines += [f"would fail: {what}: {reason}" for what, reason in losses.items()]

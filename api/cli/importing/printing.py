@@ -174,6 +174,12 @@ def print_names_with_reasons(title: str, names: ReportedItems) -> None:
     print_titled_list(title, lines + ([f"and {more:,} more"] if more else []))
 
 
+def format_identity_counts(counts: Mapping[str, int]) -> str:
+    """Format the numbers of users, keys, groups and policies, such as `1 user, 2 keys`."""
+    singular = {"users": "user", "keys": "key", "groups": "group", "policies": "policy"}
+    return ", ".join(plural_with_commas(count, singular[kind], kind) for kind, count in counts.items())
+
+
 def print_titled_list(title: str, lines: list[str]) -> None:
     """Print the lines below their title, if there are any."""
     if lines:

@@ -132,6 +132,21 @@ async def test_an_export_gives_each_key_the_access_that_it_had(tmp_path):
 
 
 @pytest.mark.exhaustive
+async def test_the_takeover_variable_selects_the_plan_of_a_takeover_next_to_a_running_cluster(tmp_path):
+    [drive] = unpack("one-drive", tmp_path)
+
+    def test(target):
+        running = {"AWS_ENDPOINT_URL": target.access.endpoint, "AWS_ACCESS_KEY_ID": target.access.access_key}
+        running |= {"AWS_SECRET_ACCESS_KEY": target.access.secret_key, "XDG_STATE_HOME": target.state}
+        for mode in ("", "copy", "move"):
+            variables = VARIABLES | running | {"TRILITH_TAKEOVER": mode}
+            done = CliRunner().invoke(main, ["import", "minio", str(drive), "--plan"], env=variables)
+            assert (done.exit_code, "the plan for `trilith server`" in done.output) == (0, bool(mode)), done.output
+
+    await with_target(test, tmp_path)
+
+
+@pytest.mark.exhaustive
 def test_a_plan_needs_no_cluster(tmp_path, monkeypatch):
     unpack("one-drive", tmp_path)
     monkeypatch.chdir(tmp_path)
