@@ -392,6 +392,23 @@ def test_keys_that_minio_cannot_have_are_named_and_its_hidden_keys_are_sent_once
     assert target.must("GET", "/box/a").body == b"a"
 
 
+def test_the_plan_names_what_minio_would_hide_or_expose(top, stack):
+    site, target = started(stack, top / "data", {}), minio(stack, top / "target")
+    for store, path in ((site.store, "/box/dir"), (target, "/box/dir/child")):
+        for one in ("/box", "/docs", path):
+            put(store, one)
+    put(site.store, "/docs/page")
+    configure(site.store, "docs", "versioning", "VersioningConfiguration", "<Status>Enabled</Status>")
+    site.trilith("bucket", "set", "docs", "--access", "public-read")
+    public = _aws(("Allow", "s3:GetObject s3:ListBucket", "docs docs/*", EVERYBODY))
+    target.must("PUT", "/docs", {"policy": ""}, public)
+    plan, report = site.export(target, "--plan", code=8), site.export(target, code=8)
+    assert ([one["objects"] for one in plan["buckets"]], report["sent"]) == ([0, 0], 0)
+    assert [*plan["failed"]["first"]] == [*report["errors"]] == ["box/dir", "docs"]
+    assert "older versions" in report["errors"]["docs"]
+    assert site.export(target, "box", "--delete", "--make-equal=box", "--plan")["buckets"][0]["objects"] == 1
+
+
 @pytest.mark.soak
 def test_a_checksum_that_an_old_release_drops_is_named(top, stack):
     site, target = started(stack, top / "data", {}), minio(stack, top / "target", "minio@2023.08")

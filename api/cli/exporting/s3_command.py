@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
@@ -20,7 +20,7 @@ from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.core.events.notifications.schema import TargetList
 from api.migration.exporting.identities import read_identities
-from api.migration.exporting.options import Options
+from api.migration.exporting.options import FOREIGN_REASON, Options
 from api.migration.exporting.results import Plan
 from api.migration.exporting.run import Export
 from api.migration.importing import run as importing
@@ -92,10 +92,13 @@ def s3(
         raise click.UsageError("--make-equal, --make-users-equal and --bypass need --delete")
     if delete and as_json and not (yes or plan):
         raise click.UsageError("--delete with --json needs --yes or --plan")
+    new_names = _parse_renames(renames, buckets)
+    for name in (name for name in make_equal if name in new_names and name not in new_names.values()):
+        raise click.UsageError(f"--make-equal needs the name that {name} has at the target, which is {new_names[name]}")
     target, access = other_store_connection_settings(url, None, "TARGET"), find_connection_settings(*cluster)
     options = Options(
         buckets=buckets,
-        new_names=_parse_renames(renames, buckets),
+        new_names=new_names,
         deletes=delete,
         equal_buckets=make_equal,
         equal_users=make_users_equal,
@@ -123,7 +126,7 @@ def s3(
                 f"the export has stopped after {plural(export.report.copied, 'object')}; run it again to continue"
             )
             raise
-    _print_export_result(export, as_json=as_json)
+    _print_export_result(export, deletes=delete, as_json=as_json)
     if not export.target_matches_cluster:
         raise SystemExit(CommandExit.INCOMPLETE)
 
@@ -166,24 +169,36 @@ def _print_export_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
         print_json(asdict(plan))
         return
     for one in plan.buckets:
-        equal = f"; {one.equal:,} are already identical" if one.equal else ""
-        equal += f", and {one.retagged:,} of them need their tags updated" if one.retagged else ""
+        equal = f"; {plural_with_commas(one.equal, 'is', 'are')} already identical" if one.equal else ""
+        equal += f", {one.retagged:,} of them with tags to update" if one.retagged else ""
         count = one.surplus - one.kept
-        surplus = f"; {count:,} {'to remove' if deletes else 'are only at the target'}" if count else ""
-        surplus += f"; {one.kept:,} stay at the target" if one.kept else ""
+        what = f"{count:,} to remove" if deletes else f"{plural_with_commas(count, 'is', 'are')} only at the target"
+        surplus = f"; {what}" if count else ""
+        surplus += f"; {plural_with_commas(one.kept, 'stays', 'stay')} at the target" if one.kept else ""
         sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
         click.echo(f"{escape_for_terminal(one.name)}: {sent}{equal}{surplus}")
     title = "to remove from the target:" if deletes else "only at the target:"
     print_names_with_reasons(f"versions {title}", plan.surplus_versions)
     print_titled_list("to create or replace:", plan.changed)
     print_names_with_reasons(title, plan.surplus)
-    print_titled_list("protections to weaken at the target:", [f"{one}: {how}" for one, how in plan.weakened.items()])
+    print_titled_list("protections to weaken at the target:", [f"{one} {how}" for one, how in plan.weakened.items()])
     print_names_with_reasons("to keep at the target:", plan.kept)
     print_titled_list("left out:", plan.left_out)
     print_names_with_reasons("cannot be sent:", plan.failed)
+    lists = (plan.surplus, plan.kept, plan.failed)
+    _explain_foreign_items([*plan.left_out, *(why for one in lists for why in one.first.values())], deletes=deletes)
 
 
-def _print_export_result(export: Export, *, as_json: bool) -> None:
+def _explain_foreign_items(reasons: Iterable[str], *, deletes: bool) -> None:
+    if any(FOREIGN_REASON in one for one in reasons):
+        click.echo(
+            "foreign means that nothing shows that an item came from this cluster; to delete or replace all foreign "
+            f"items of a bucket, add {'' if deletes else '--delete '}--make-equal BUCKET (for users, groups, policies "
+            "and keys, --make-users-equal)"
+        )
+
+
+def _print_export_result(export: Export, *, deletes: bool, as_json: bool) -> None:
     report, count = export.report, export.report.count
     added, removed = (export.users.added, export.users.removed) if export.users else (0, 0)
     if as_json:
@@ -213,19 +228,24 @@ def _print_export_result(export: Export, *, as_json: bool) -> None:
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
     others = f", and {plural_with_commas(count.surplus, 'other')}" if count.surplus else ""
-    if count.surplus and not report.kept.count:
+    if count.surplus and not deletes:
         others += "; --plan lists them, and --delete removes those that this cluster once had"
     click.echo(
         f"the target has {count.present:,} of the {plural_with_commas(count.source, 'object')} of this cluster{others}"
     )
     print_titled_list("note:", report.differences)
-    print_titled_list("weakened at the target:", [f"{one}: {how}" for one, how in report.weakened.items()])
+    print_titled_list("weakened at the target:", [f"{one} {how}" for one, how in report.weakened.items()])
     print_names_with_reasons("kept at the target:", report.kept)
     print_titled_list("left out, or different:", report.not_copied)
     print_names_with_reasons("failed:", report.failed)
     print_names_with_reasons("not replaced:", report.conflicts)
+    lists = (report.kept, report.failed, report.conflicts)
+    _explain_foreign_items([*report.not_copied, *(why for one in lists for why in one.first.values())], deletes=deletes)
     if export.target_matches_cluster:
         click.echo("the export is complete")
+    elif report.expiring:
+        names = escape_for_terminal(", ".join(report.expiring))
+        click.echo(f"do not switch to the target yet: its lifecycle rules can delete the exported objects in {names}")
     elif report.is_complete and not count.surplus:
         click.echo(
             "all objects were copied; you can switch to the target if you do not need the items that were left out"

@@ -5,7 +5,7 @@ compares both stores again, applies the settings, and checks with anonymous requ
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 
 from api.client.s3 import s3_path
@@ -42,6 +42,15 @@ _OLDER_VERSIONS_MESSAGE = (
 )
 
 
+@dataclass(slots=True)
+class _Forecast:
+    """What a plan expects to stay at the target. `foreign_key` is a key with content that this cluster does not have.
+    `obstructed` has the keys that can be sent only if the target's keys below them are removed."""
+
+    foreign_key: str | None = None
+    obstructed: dict[str, ComparedKey] = field(default_factory=dict)
+
+
 class BucketExport(TargetBucket):
     """Exports the bucket that is called `name_here` in this cluster."""
 
@@ -69,41 +78,63 @@ class BucketExport(TargetBucket):
             comparison = self._choose_comparison(
                 here, has_versions=has_versions, is_enabled=stays_enabled, exists=exists
             )
-            omitted = 0
+            omitted, forecast = 0, _Forecast()
             for found in comparison:
                 omitted += len(found.difference.omitted)
-                self._add_key_to_plan(found, sizes, plan, has_lock=has_lock)
+                self._add_key_to_plan(found, sizes, plan, forecast, has_lock=has_lock)
                 if comparison.kind == "minio" and not stays_enabled and self._removes_null_marker(found):
                     self._settings.add_suspension_to_plan(plan, "is suspended while delete markers are removed")
+            if exists and has_versions and here.versioned and state != "Enabled":
+                is_temporary = here.state != "Enabled"
+                if not is_temporary or not state or sizes.objects:
+                    how = "is enabled while objects are copied, and then suspended" if is_temporary else "is enabled"
+                    plan.changed.append(f"versioning of {name}, which {how}")
+        for found in forecast.obstructed.values():  # the keys in their way are removed first
+            for version in found.difference.missing:
+                sizes.add(version.size)
         if exists:
-            self._settings.add_to_plan(plan, sends_objects=bool(sizes.objects))
-            self._add_bypass_to_plan(plan, has_lock=has_lock)
             if titles := self._settings.find_unchangeable_grants():
                 plan.failed.add(name, self._describe_open_bucket(titles))
+                sizes.objects = sizes.bytes = 0
+            else:
+                foreign_key = forecast.foreign_key or ("an unlisted object" if comparison.notes else None)
+                self._settings.add_to_plan(plan, sends_objects=bool(sizes.objects), foreign_key=foreign_key)
+                self._add_bypass_to_plan(plan, has_lock=has_lock)
         plan.left_out += self._describe_left_out(omitted)
         plan.buckets.append(sizes)
 
-    def _add_key_to_plan(self, found: ComparedKey, sizes: BucketPlan, plan: Plan, *, has_lock: bool) -> None:
-        difference, name = found.difference, f"{self._name}/{found.key}"
+    def _add_key_to_plan(
+        self, found: ComparedKey, sizes: BucketPlan, plan: Plan, forecast: _Forecast, *, has_lock: bool
+    ) -> None:
+        difference, name, conflicts = found.difference, f"{self._name}/{found.key}", self._make_conflict_finder(found)
         sizes.equal += len(difference.pairs)
-        conflicts = self._make_conflict_finder(found)
         for version, copy in difference.pairs:
             if version.tags is not None and copy.tags is not None and version.tags != copy.tags:
                 if why := conflicts.why_tags_stay(copy, parse_tags(copy.tags), parse_tags(version.tags)):
                     plan.failed.add(name, why)
                 sizes.retagged += not why
         sizes.surplus += len(difference.surplus)
-        sizes.kept += self._add_surplus_to_plan(found, plan, has_lock=has_lock)
+        kept = self._add_surplus_to_plan(found, plan, has_lock=has_lock)
+        sizes.kept += len(kept)
+        staying = kept if self._consent.options.deletes else difference.surplus
+        for parent in (found.key[:at] for at, letter in enumerate(found.key) if letter == "/" and staying):
+            if not found.source and (blocked := forecast.obstructed.pop(parent, None)):
+                plan.failed.add(f"{self._name}/{parent}", blocked.obstacle)
         if difference.withheld:
             plan.failed.add(name, _SSE_C_MESSAGE)
         if why := self._why_key_stays(found):
             plan.failed.add(name, why)
-            return
-        for version in difference.missing:
-            sizes.add(version.size)
-        if self._consent.covers_foreign and conflicts.describe_foreign_replaced(difference):
-            sizes.surplus += 1
-            plan.surplus_versions.add(name, "it is replaced by a different object of this cluster")
+            staying = (*staying, *difference.replaced.values())
+        elif found.obstacle:
+            forecast.obstructed[found.key] = found
+        else:
+            for version in difference.missing:
+                sizes.add(version.size)
+            if self._consent.covers_foreign and conflicts.describe_foreign_replaced(difference):
+                sizes.surplus += 1
+                plan.surplus_versions.add(name, "it is replaced by a different object of this cluster")
+        if any(not one.marker for one in staying):
+            forecast.foreign_key = forecast.foreign_key or found.key
 
     def _removes_null_marker(self, found: ComparedKey) -> bool:
         return bool(select_null_markers((*self._split_surplus(found)[0], *self._select_replaced_null_markers(found))))
@@ -201,7 +232,7 @@ class BucketExport(TargetBucket):
             self._report.settings.append(f"{name}: versioning: the target does not support it as S3 does")
         comparison = self._choose_comparison(here, has_versions=has_versions, is_enabled=is_enabled)
         if comparison.kind == "plain":
-            self._report.add_note(_NEW_IDS_MESSAGE)
+            self._report.add_note(_NEW_IDS_MESSAGE if self._context.store == "plain" else f"{name}: {_NEW_IDS_MESSAGE}")
         return comparison
 
     def _choose_comparison(
@@ -355,10 +386,12 @@ class BucketExport(TargetBucket):
             )
 
     def _describe_open_bucket(self, titles: list[str]) -> str:
-        return (
-            f"{' and '.join(titles)} at the target would make the objects public, so none are sent: "
-            + self._consent.why_not_replace(is_own=False)
-        )
+        what = "the objects"
+        if self._wanted.is_public_here:
+            what = "older versions, or the list of them," if self._wanted.versioning else "additional objects"
+        verb = "could" if self._wanted.is_public_here else "would"
+        why = self._consent.why_not_replace(is_own=False)
+        return f"{' and '.join(titles)} at the target {verb} make {what} public, so no objects are sent: {why}"
 
     def _close_for_older_versions(self, comparison: BucketComparison) -> bool:
         """Close the target's bucket if it gets an older version, which is briefly the current object there. Return

@@ -319,7 +319,8 @@ def why_lock_stays(lock: Lock, consent: Consent) -> str:
     if lock.retention and lock.retention.mode == "COMPLIANCE":
         return "it has a compliance retention, which nobody can lift"
     if (lock.retention or lock.hold) and not consent.bypasses_locks:
-        return f"it has a {'legal hold' if lock.hold else 'governance retention'}; pass --delete --bypass to lift it"
+        what = "legal hold" if lock.hold else "governance retention"
+        return f"it has a {what}; pass {consent.add_delete_option('--bypass')} to lift it"
     return ""
 
 

@@ -7,6 +7,9 @@ from api.migration.exporting.identities import ClusterIdentities
 from api.migration.importing.run import JOBS_DEFAULT
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 
+FOREIGN_REASON = "it is foreign"
+"""The reason why an item stays at the target if nothing shows that it came from this cluster."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
@@ -62,13 +65,17 @@ class Consent:
         """Whether legal holds and governance retentions may be lifted."""
         return self.options.deletes and self.options.bypasses_locks and not self.registered_as
 
+    def add_delete_option(self, option: str) -> str:
+        """Return an option together with `--delete`, unless the owner has passed that already."""
+        return option if self.options.deletes else f"--delete {option}"
+
     def why_not_replace(self, *, is_own: bool) -> str:
         """Decide whether an object or a setting may be replaced by this cluster's."""
         if self.registered_as:
             return f"the bucket belongs to the target {self.registered_as} of this cluster"
         if is_own or self.covers_foreign:
             return ""
-        return f"nothing shows that it came from this cluster; to override, pass --delete --make-equal {self.bucket}"
+        return FOREIGN_REASON
 
     def why_not_remove(self, *, is_own: bool) -> str:
         """Decide whether a version, a setting or the bucket may be removed."""

@@ -2,6 +2,7 @@
 
 from api.client.s3 import s3_path
 from api.migration.exporting import exposure
+from api.migration.exporting.options import FOREIGN_REASON
 from api.migration.exporting.results import Plan
 from api.migration.exporting.settings import fetch_target_setting
 from api.migration.exporting.target_bucket import TargetBucket
@@ -23,7 +24,7 @@ class BucketRemoval(TargetBucket):
         count, kept, has_lock = 0, 0, self._has_lock()
         for found in self._compare(None, self._detect_kind(), "versions"):
             count += len(found.target)
-            kept += self._add_surplus_to_plan(found, plan, has_lock=has_lock)
+            kept += len(self._add_surplus_to_plan(found, plan, has_lock=has_lock))
         self._add_bypass_to_plan(plan, has_lock=has_lock)
         if why := self._why_bucket_stays() or (kept and f"it keeps {plural(kept, 'version')}"):
             plan.kept.add(label, why)
@@ -49,7 +50,9 @@ class BucketRemoval(TargetBucket):
         self._provenance.record.forget_bucket(self._name)
 
     def _why_bucket_stays(self) -> str:
-        return self._consent.why_not_remove(is_own=self._provenance.had_bucket(self._name))
+        why = self._consent.why_not_remove(is_own=self._provenance.had_bucket(self._name))
+        option = self._consent.add_delete_option(f"--make-equal {self._name}")
+        return f"{why}; {option} would delete the bucket with all its objects" if why == FOREIGN_REASON else why
 
     def _may_have_removable_versions(self) -> bool:
         is_known = self._provenance.had_bucket(self._name) or bool(self._provenance.exported_from(self._name))

@@ -45,12 +45,14 @@ class Plan:
 
 class ExportReport(Report):
     """The counters of an export. `kept` lists the versions that `--delete` has not removed, and `weakened` lists the
-    target's protections that the export has weakened."""
+    target's protections that the export has weakened. `expiring` lists the buckets in which the target keeps other
+    lifecycle rules that delete objects."""
 
     def __init__(self) -> None:
         super().__init__()
         self.kept = ReportedItems()
         self.weakened: dict[str, str] = {}
+        self.expiring: list[str] = []
 
     def add_note(self, line: str) -> None:
         """Report a difference that does not make the export incomplete, unless it is already reported."""

@@ -50,6 +50,9 @@ _LIFECYCLE_RESTRICTIONS = ("Prefix", "Key", "ObjectSizeGreaterThan", "ObjectSize
 
 _BLOCK_FLAGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
+_EXPIRY_WARNING = "these rules can delete the exported objects"
+_UNSUPPORTED_MESSAGE = "not set, because the target does not support this setting"
+
 _LOCK_WITHOUT_DEFAULT_RETENTION = write_configuration(BucketLock())
 
 
@@ -88,12 +91,18 @@ class BucketSettingsExporter:
 
     # ---- the plan
 
-    def add_to_plan(self, plan: Plan, *, sends_objects: bool) -> None:
-        """Add the changes to the settings of an existing bucket to a plan."""
+    def add_to_plan(self, plan: Plan, *, sends_objects: bool, foreign_key: str | None) -> None:
+        """Add the changes to the settings of an existing bucket to a plan. `foreign_key` is the value that `apply` is
+        expected to get."""
         for name in self._names:
             change, label = self._decide(name), self._label(name)
             if change is None:
                 continue
+            if not change.refusal and (why := self._why_unsafe_for_foreign_objects(name, change, foreign_key)):
+                plan.left_out.append(f"{self._bucket}: {SETTINGS[name].title}: {why}")
+                continue
+            if change.refusal and self._expires_objects(name):
+                change = change._replace(refusal=f"{change.refusal}; {_EXPIRY_WARNING}")
             if not change.document:
                 is_kept = bool(change.refusal) and self._consent.options.deletes
                 (plan.kept if is_kept else plan.surplus).add(label, change.refusal or "not in this cluster")
@@ -103,8 +112,10 @@ class BucketSettingsExporter:
                 plan.changed.append(label)
             if change.weakens and not change.refusal:
                 plan.weakened[label] = "is replaced" if change.document else "is removed"
+        if foreign_key is not None and self._wanted.acl_grants not in ([], self._read_public_acl_grants()):
+            plan.left_out.append(f"{self._bucket}: its access control list: {_describe_risk('expose', foreign_key)}")
         if sends_objects and self._wanted.has_lock and self.has_default_retention and not self._why_not_pause():
-            plan.weakened.setdefault(self._label(LOCK), "its default retention is paused while objects are copied")
+            plan.weakened.setdefault(self._label(LOCK), "has its default retention paused while objects are copied")
         if not self._why_quota_stays() and (current := self._read_quota()) != self._wanted.quota_bytes and current:
             plan.changed.append(f"the quota of {self._bucket}")
         if not self.why_not_suspend_versioning() and self._wanted.versioning != "Enabled":
@@ -224,7 +235,7 @@ class BucketSettingsExporter:
         if self._wanted.has_lock and self.has_default_retention and not self._why_not_pause():
             self._paused_lock = self._fetch(LOCK)
             self._write(LOCK, _LOCK_WITHOUT_DEFAULT_RETENTION)
-            self._report.weakened[self._label(LOCK)] = "its default retention was paused while objects were copied"
+            self._report.weakened[self._label(LOCK)] = "had its default retention paused while objects were copied"
 
     def resume_default_retention(self) -> bool:
         """Undo `pause_default_retention`, and return whether the default retention was paused."""
@@ -247,7 +258,8 @@ class BucketSettingsExporter:
             try:
                 why = self._apply_setting(name, foreign_key)
             except Refused as error:
-                why = server_reason_of(error)
+                is_unsupported = http_status_of(error) == "501" or error.code == "NotImplemented"
+                why = _UNSUPPORTED_MESSAGE if is_unsupported else f"not changed: {server_reason_of(error)}"
             if why:
                 yield f"{self._bucket}: {SETTINGS[name].title}: {why}"
         if why := self._apply_acl(foreign_key):
@@ -268,6 +280,9 @@ class BucketSettingsExporter:
         if (change := self._decide(name)) is not None:
             if change.refusal:
                 what = "the target keeps a different value" if wanted else "this setting exists only at the target"
+                if self._expires_objects(name):
+                    self._report.expiring.append(self._bucket)
+                    return f"{what}: {change.refusal}; {_EXPIRY_WARNING}"
                 return f"{what}: {change.refusal}"
             if why := self._why_unsafe(name, change, foreign_key):
                 return why
@@ -299,14 +314,26 @@ class BucketSettingsExporter:
         unblocks = name in (PUBLIC_ACCESS_BLOCK, OWNERSHIP) and change.weakens
         policy = self._fetch("policy") if unblocks else b""
         if may_grant_anonymous_access(policy) and not self._matches("policy", policy):
-            return "it would enable a public policy that this cluster does not have"
+            return "not changed, because that would enable a public policy that this cluster does not have"
+        return self._why_unsafe_for_foreign_objects(name, change, foreign_key)
+
+    def _why_unsafe_for_foreign_objects(self, name: str, change: _Change, foreign_key: str | None) -> str:
         if foreign_key is None:
             return ""
         if name == "lifecycle" and change.document:
-            return f"the rules could delete objects that this cluster does not have, such as {foreign_key!r}"
+            return _describe_risk("delete", foreign_key)
         opens = name == "policy" and may_grant_anonymous_access(change.document)
         opens |= name == "website" and self._store == "plain" and bool(change.document)
-        return _exposure_reason(foreign_key) if opens or unblocks else ""
+        opens |= name in (PUBLIC_ACCESS_BLOCK, OWNERSHIP) and change.weakens
+        return _describe_risk("expose", foreign_key) if opens else ""
+
+    def _expires_objects(self, name: str) -> bool:
+        """Return whether a setting at the target has an enabled lifecycle rule that deletes objects."""
+        rules = (one for one in walk_xml_nodes(self._fetch(name)) if name == "lifecycle" and one.name == "Rule")
+        return any(
+            rule.value("Status") == "Enabled" and any(part.name.endswith("Expiration") for part in rule.children)
+            for rule in rules
+        )
 
     def _decide(self, name: str) -> _Change | None:
         """Compare one setting in both stores. Return None if it needs no change."""
@@ -351,7 +378,7 @@ class BucketSettingsExporter:
             return ""
         if self._read_public_acl_grants() != grants:
             if foreign_key is not None:
-                return _exposure_reason(foreign_key)
+                return _describe_risk("expose", foreign_key)
             if not self._matches("policy", self._fetch("policy")):
                 return "the policy may limit these grants, and differs at the target"
             try:
@@ -492,8 +519,11 @@ def _weakens(name: str, current: bytes, wanted: bytes) -> bool:
     return name in (LOCK, "encryption", "requestPayment")
 
 
-def _exposure_reason(key: str) -> str:
-    return f"it could expose content that this cluster does not serve, such as {key!r}"
+def _describe_risk(verb: str, key: str) -> str:
+    return (
+        f"not set, because that could {verb} content that only the target has, such as {key!r}; "
+        "remove that content and export again, or change the setting at the target yourself"
+    )
 
 
 def _count_elements_with_values(document: bytes) -> Counter[str]:

@@ -107,8 +107,8 @@ class TargetBucket:
                 removed.append(copy)
         return tuple(removed), kept
 
-    def _add_surplus_to_plan(self, found: ComparedKey, plan: Plan, *, has_lock: bool) -> int:
-        """Add the versions that exist only at the target to a plan. Return how many of them `--delete` keeps."""
+    def _add_surplus_to_plan(self, found: ComparedKey, plan: Plan, *, has_lock: bool) -> Versions:
+        """Add the versions that exist only at the target to a plan. Return those that `--delete` keeps."""
         kept = self._split_surplus(found)[1] if self._consent.options.deletes else {}
         for copy in found.difference.surplus:
             if has_lock and self._consent.options.deletes and not copy.marker and copy not in kept:
@@ -119,7 +119,7 @@ class TargetBucket:
                 plan.kept.add(self._describe(copy), kept[copy])
             else:
                 plan.surplus_versions.add(self._describe(copy), f"last modified {copy.modified}")
-        return len(kept)
+        return tuple(kept)
 
     def _add_bypass_to_plan(self, plan: Plan, *, has_lock: bool) -> None:
         if has_lock and self._consent.bypasses_locks:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 
 from api.client.s3 import server_reason_of
 from api.migration.exporting.identities import IdentityPlan
-from api.migration.exporting.options import Options
+from api.migration.exporting.options import FOREIGN_REASON, Options
 from api.migration.exporting.policies import normalize_policy
 from api.migration.exporting.provenance import Provenance
 from api.migration.exporting.stores import TargetClient
@@ -31,8 +31,6 @@ _MINIO_INTERNAL_KEYS = ("site-replicator-0",)
 """The service accounts that MinIO creates for itself."""
 
 _REMOVAL_ORDER = ("key", "user", "group", "policy")
-
-_FOREIGN_REASON = "nothing shows that {} came from this cluster; to override, pass --delete --make-users-equal"
 
 
 class MinioUserSync:
@@ -92,11 +90,11 @@ class MinioUserSync:
         foreign = {one for one in differing if one not in own and not self._provenance.had_iam_item(*one)}
         # MinIO's releases differ in their built-in policies, so a difference does not show that somebody changed one.
         foreign -= {("policy", name) for name in MINIO_POLICIES}
-        found = dict.fromkeys(sorted(foreign), _FOREIGN_REASON.format("it"))
+        found = dict.fromkeys(sorted(foreign), FOREIGN_REASON)
         for kind, name in sorted(foreign):
             for one in _list_dependencies(current, kind, name):
                 if one in differing:
-                    found.setdefault(one, _FOREIGN_REASON.format(f"the {kind} {name}, which depends on it,"))
+                    found.setdefault(one, f"the {kind} {name} depends on it, and {FOREIGN_REASON}")
         for kind, name in sorted(changed, key=lambda one: -_REMOVAL_ORDER.index(one[0])):
             for one in _list_dependencies(wanted, kind, name):
                 if one in found:

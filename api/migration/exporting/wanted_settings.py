@@ -37,6 +37,7 @@ class WantedSettings:
     * `unreadable` contains the titles of the settings that could not be read.
     * `left_out` has a report line for each setting, or part of a setting, that the target does not get.
     * `denies_users` means that the policy has a Deny that applies to users, and not only to anonymous requests.
+    * `is_public_here` means that the policy grants anonymous access in this cluster.
     * `is_key_opened` says whether the settings let everybody read a key at the target.
     """
 
@@ -61,6 +62,7 @@ class WantedSettings:
         if len(grants) > len(self.acl_grants):
             self.left_out.append("its access control list: only grants to groups are exported, and only to Trilith")
         is_blocked = self._is_public_policy_blocked()
+        self.is_public_here = not is_blocked and may_grant_anonymous_access(self.documents.get("policy", b""))
         if "policy" in self.documents:
             self._adapt_policy(name_here, is_blocked=is_blocked)
         if store == "minio":

@@ -288,6 +288,51 @@ def test_an_older_version_is_never_public_while_it_is_copied(here, there):
     assert seen == {b"corrected"}
 
 
+def set_expiry(store, bucket):
+    rule = "<Rule><ID>all</ID><Status>Enabled</Status><Filter/><Expiration><Days>1</Days></Expiration></Rule>"
+    configure(store, bucket, "lifecycle", "LifecycleConfiguration", rule)
+
+
+@blocking
+def test_the_plan_lists_the_settings_that_the_export_sets_and_leaves_out(here, there):
+    fill(here, "/site", "/site/page")
+    fill(there, "/site", "/site/theirs")
+    exporting.set_versioning(here, "site")
+    set_expiry(here, "site")
+    set_policy(here, "site", statement("Allow", "s3:GetObject", "site/*"))
+    plan = export(here, there, "--plan", code=8)
+    assert (plan["changed"], len(plan["left_out"])) == (["versioning of site, which is enabled"], 2)
+    assert plan["left_out"] == export(here, there, code=8)["left_out"]
+    plan = export(here, there, "--delete", "--make-equal=site", "--plan")
+    assert sorted(plan["changed"]) == ["lifecycle rules of site", "the policy of site"]
+
+
+@blocking
+def test_the_report_explains_foreign_items_once_and_warns_of_a_foreign_expiry(here, there):
+    fill(here, "/shop", "/shop/invoice")
+    fill(there, "/shop", "/theirs")
+    set_expiry(there, "shop")
+    said = run_command(here, "export", "s3", there.url, target=there).stdout
+    assert (said.count("nothing shows"), "you can switch" in said) == (1, False)
+    assert "--delete --make-equal theirs would delete the bucket" in said
+    assert said.endswith("its lifecycle rules can delete the exported objects in shop\n")
+
+
+@blocking
+def test_make_equal_refuses_the_old_name_of_a_renamed_bucket(here, there):
+    done = run_command(here, "export", "s3", there.url, "--rename=shop=new", *DELETE, "--make-equal=shop", target=there)
+    assert (done.exit_code, "which is new" in done.stderr) == (2, True)
+
+
+@blocking
+def test_a_setting_that_the_target_lacks_is_reported_as_not_set(here, there):
+    fill(here, "/site", "/site/page")
+    set_policy(here, "site", statement("Allow", "s3:GetObject", "site/*"))
+    with proxy(there, lambda request: "policy" in request.query and refusal(501, "NotImplemented")) as target:
+        [line] = export(here, target, code=8)["left_out"]
+    assert line == "site: the policy: not set, because the target does not support this setting"
+
+
 @blocking
 def test_a_quota_is_exported_and_a_foreign_quota_stays(here, there):
     def quota(store, name):
