@@ -28,6 +28,8 @@ FIRST_LAYOUT_FILE = "layout.first"
 LAYOUT_FILE = "layout.json"
 """The file that records a server's number of drives, and any addition or removal of a drive in progress
 (`cluster.local.server_layout`)."""
+CHANGES_FILE = "changes.json"
+"""The file that records when each change of a server's drives began (`api.host.folders.change_times`)."""
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
@@ -74,6 +76,7 @@ HOST_FILES = (
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
+    HostFile(CHANGES_FILE, is_set_aside=True),
     HostFile("settings.applied.toml"),
     # A recovery moves `cluster.toml` aside after all other files, because this file marks the folder as a cluster.
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),

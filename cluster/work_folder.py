@@ -58,6 +58,9 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     `words` are the arguments of the command that fixes it. If `nodes` is set, the problem is the cause of those nodes'
     failures. The status adds the consequences for clients, and then the `remedy`. `progress` marks an entry that only
     reports progress and needs no operator. `failure` describes how the nodes' drive has failed, if it has.
+
+    A change of the drives began at `since_ms`, and `cancel` has the arguments of the command that cancels it. `drives`
+    is the number of drives after an addition or a removal.
     """
 
     severity: Literal["degraded", "advice"]
@@ -68,6 +71,9 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     folder: str = ""
     progress: bool = False
     failure: str = ""
+    since_ms: int = 0
+    cancel: tuple[str, ...] = ()
+    drives: int = 0
 
     @property
     def subject(self) -> str:

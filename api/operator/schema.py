@@ -37,6 +37,7 @@ class Finding(msgspec.Struct, frozen=True):
     * `cause` identifies the failed drive or lost host that the finding is about. It stays the same when the text
       changes.
     * `details` lists the consequences of that cause, which are then not reported as separate findings.
+    * `waits_for` lists what a change of a server's drives is waiting for, and `cancel_command` cancels that change.
     """
 
     severity: Severity
@@ -51,6 +52,8 @@ class Finding(msgspec.Struct, frozen=True):
     progress: bool = False
     cause: str = ""
     details: tuple[str, ...] = ()
+    waits_for: tuple[str, ...] = ()
+    cancel_command: str = ""
 
     @property
     def is_problem(self) -> bool:

@@ -7,6 +7,7 @@ such as `2+2`.
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -29,6 +30,8 @@ _WIDTH_MAX = 16
 _TWO_PARITIES_MAX = 8
 """The largest number of drives for which the default has two parity fragments. A larger server gets three."""
 
+type CancelRequest = Literal["", "growth", "removal"]
+
 
 class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     """The number of drives of `trilith server`, and the state of any drive addition or removal in progress, as stored
@@ -47,6 +50,17 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     retired: tuple[str, ...] = ()
     """The folders that were removed from the server or are being removed. The server accepts such a folder again only
     if it is empty."""
+    cancel: CancelRequest = ""
+    """The change that the operator has cancelled, until the server has begun to reverse it."""
+    is_reverting: bool = False
+    """Whether the server is reversing a cancelled change."""
+    previous_disks: tuple[str, ...] = ()
+    """One disk of each folder that the server had before the change in progress."""
+
+    @property
+    def previous_drives(self) -> int:
+        """The number of drives before any change in progress."""
+        return len(self.previous_disks) or self.drives
 
     def has_automatic_redundancy(self, config: Config) -> bool:
         """Return whether the default redundancy is adjusted automatically when the number of drives changes."""

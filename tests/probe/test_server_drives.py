@@ -1,6 +1,5 @@
 """`trilith server` gains drives by its command line, and loses them by one command."""
 
-import json
 import shutil
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
+from tests.driver.drives import assert_has, restart_with, schemes
 from tests.long_timeouts import use_long_timeouts
 from tests.minio_volumes import volumes as of_minio
 from tests.probe.servers import Server
@@ -16,33 +16,14 @@ from tests.stored import volumes
 pytestmark = pytest.mark.probe
 
 
-def restart_with(site, drives, *options):
-    server = site.servers[0]
-    with site.stopped():
-        server.drives = drives
-        own = [word for word in server.command if str(word).startswith("--") and "address" in word]
-        server.command = ["server", *(drive.folder for drive in drives), *own, *options]
-    wait(site.status, lambda found: found["state"] != "silent")
-
-
 def grow(site, count, *options):
     drives = site.servers[0].drives
     restart_with(site, drives + [site.new_drive(f"new-{number}") for number in range(len(drives), count)], *options)
     site.wait_ok()
 
 
-def schemes(site, *buckets):
-    found = (json.loads(site.run("bucket", "show", name, "--json").stdout) for name in buckets)
-    return [one.get("coded") or one["copies"] for one in found]
-
-
 def advice(site):
     return " ".join(one["command"] for one in site.status()["findings"] if one["severity"] == "advice")
-
-
-def assert_has(site, objects):
-    for key, body in objects.items():
-        assert site.http.s3("GET", f"/files/{key}").body == body
 
 
 @pytest.mark.simulated

@@ -1,6 +1,7 @@
 """The remedies for disks, replicas and mirrors, and for a restore."""
 
 import errno
+import re
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,7 @@ from cluster.limits import MIB
 from metaraft.members.replace import MemberReplacement
 from tests.api.chunk_daemons import replace_put
 from tests.driver import OPEN, Site, wait
+from tests.driver.drives import leave_upload
 from tests.remedies.cases import repairs
 from tests.replicas import replicas_below
 
@@ -130,6 +132,18 @@ def test_a_folder_of_a_server_is_an_empty_mount_point(site):
     boot(server.host)
     site.launch(server)
     site.follow()
+
+
+@repairs("folders", "is waiting for", "uploads remove")
+def test_the_removal_of_a_drive_waits_for_an_unfinished_upload(site):
+    site.start(drives=4)
+    leave_upload(site, "-film")
+    removal = site.servers[0].begin("disk", "remove", site.servers[0].drives[3].folder)
+    removal.wait_for("the removal will wait for unfinished multipart uploads.*'files/-film'")
+    removal.wait_for("is waiting for unfinished multipart uploads.*trilith uploads remove")
+    assert re.search("waits  for unfinished(.|\n)*cancel .*disk remove .* --cancel", site.run("status", code=None))
+    site.follow()
+    assert "is taken out" in removal.finish()
 
 
 @repairs("packs", "cannot free the space", "process restart")

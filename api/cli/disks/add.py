@@ -11,6 +11,7 @@ from api.cli.grammar import RenamedOption, command_variant
 from api.cli.local.host_options import discard_newer_option
 from api.cli.options import dir_option, load_cluster_config, plan_option
 from api.cli.printer import Printer, pass_printer
+from api.host.admin.cancel import cancel_growth, cancel_replacement
 from api.host.admin.disks import NewDiskOptions, add_disk_in_folder, register_remote_disk
 from api.host.admin.replace_disk import replace_disk
 
@@ -35,12 +36,21 @@ from api.host.admin.replace_disk import replace_disk
 @click.option(
     "--remote", metavar="SOCKET", help="Only register a disk that already runs on another host, at this socket."
 )
+@click.option(
+    "--cancel", is_flag=True, help="Cancel the growth of `trilith server`, and release all folders that it is adding."
+)
 @discard_newer_option
 @plan_option
 @dir_option(name="directory_option")
 @pass_printer
 def add(
-    remote: str | None, discard_newer: bool, plan: bool, directory_option: str | None, printer: Printer, **given: Any
+    remote: str | None,
+    cancel: bool,
+    discard_newer: bool,
+    plan: bool,
+    directory_option: str | None,
+    printer: Printer,
+    **given: Any,
 ) -> None:
     """Add the chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
 
@@ -48,7 +58,11 @@ def add(
     it again.
     """
     config, new = load_cluster_config(directory_option), NewDiskOptions(**given)
-    if remote is None:
+    if cancel and (new != NewDiskOptions() or remote or discard_newer):
+        raise click.UsageError("--cancel applies to all new folders, so it accepts no folder and no settings of a disk")
+    if cancel:
+        cancel_growth(config, printer, plan=plan)
+    elif remote is None:
         add_disk_in_folder(config, new, printer, plan=plan, discard_newer=discard_newer)
     elif new.name is None:
         raise click.UsageError("--remote needs the name of the disk")
@@ -75,7 +89,7 @@ add_disk = command_variant(
     """,
     click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_parse_disk_folder),
     click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
-    *("zone", "weight", "listen", "remote", "discard_newer", "plan"),
+    *("zone", "weight", "listen", "remote", "cancel", "discard_newer", "plan"),
 )
 
 
@@ -93,14 +107,25 @@ add_disk = command_variant(
     is_flag=True,
     help="Replace the disk even if it has the only replica of some chunks, which are then lost.",
 )
+@click.option(
+    "--cancel",
+    is_flag=True,
+    help="Stop rebuilding a new drive of `trilith server`, and release the drive. NAME may be its folder.",
+)
 @plan_option
 @pass_printer
 def replace(
-    name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan: bool, printer: Printer
+    name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, cancel: bool, plan: bool, printer: Printer
 ) -> None:
     """Replace the disk NAME with a new, empty one.
 
     First mount the new drive at the folder of NAME. If you mount a previously used disk there instead, this command
     puts that disk back into service with all its chunks.
     """
-    replace_disk(load_cluster_config(directory), name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)
+    if cancel and (disk_id or lose_chunks):
+        raise click.UsageError("--cancel cannot be combined with --disk-id or --lose-chunks")
+    config = load_cluster_config(directory)
+    if cancel:
+        cancel_replacement(config, os.path.realpath(name) if "/" in name else name, printer, plan=plan)
+    else:
+        replace_disk(config, name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)

@@ -101,13 +101,16 @@ def drain(
     is_flag=True,
     help="Remove the disk even if it has the only replica of some chunks, which are then lost.",
 )
+@click.option("--cancel", is_flag=True, help="Cancel the removal of a folder of `trilith server`, and keep the folder.")
 @plan_option
 @yes_option
 @dir_option()
 @endpoint_option()
 @pass_printer
 @pass_selected_cluster
-def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: SelectedCluster, printer: Printer) -> None:
+def remove(
+    name: str, lose_chunks: bool, cancel: bool, plan: bool, yes: bool, cluster: SelectedCluster, printer: Printer
+) -> None:
     """Remove the disk NAME, after it was lost or after `trilith disk drain` has emptied it.
 
     On the disk's host, the disk's process stops and its section is removed from cluster.toml. The disk's folder is not
@@ -118,18 +121,23 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: Selecte
     folder.
     """
     printer.warning_prefix = "at risk"
+    if cancel and (lose_chunks or "/" not in name):
+        raise click.UsageError(
+            "--cancel needs the path of a folder, and no --lose-chunks; "
+            "`trilith disk drain NAME --cancel` cancels a drain"
+        )
     if "/" in name:
-        from api.host.admin.reshape import remove_server_folder  # slow to import
+        from api.host.admin.cancel import cancel_removal  # slow to import
+        from api.host.admin.reshape import remove_server_folder
 
         if find_remote_operator_settings(*cluster):
             raise click.UsageError("to remove a folder of `trilith server`, run this command on that server")
         printer.is_confirmed = yes
-        remove_server_folder(
-            load_cluster_config(cluster.directory),
-            Path(os.path.realpath(name)),
-            printer,
-            DiskRemoval(lose_chunks, plan),
-        )
+        config, folder = load_cluster_config(cluster.directory), Path(os.path.realpath(name))
+        if cancel:
+            cancel_removal(config, folder, printer, plan=plan)
+        else:
+            remove_server_folder(config, folder, printer, DiskRemoval(lose_chunks, plan))
         return
     _execute_disk_request(cluster, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
 

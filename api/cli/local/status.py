@@ -192,6 +192,7 @@ def _collect_status_findings(facts: StatusFacts) -> list[Finding]:
 def _format_status_finding(finding: Finding) -> Iterator[str]:
     yield finding.text
     yield from (f"  - {detail}" for detail in finding.details)
+    yield from (f"  waits  for {wait}" for wait in finding.waits_for)
     if finding.is_problem and (start := finding.since or finding.seen):
         local_time = f"{datetime.fromisoformat(start).astimezone():%Y-%m-%d %H:%M:%S %Z}"
         yield f"  since  {local_time}{'' if finding.since else ' or earlier'}"
@@ -199,6 +200,8 @@ def _format_status_finding(finding: Finding) -> Iterator[str]:
         yield f"  where  {location}"
     if finding.command:
         yield f"  run    {finding.command}"
+    if finding.cancel_command:
+        yield f"  cancel {finding.cancel_command}"
 
 
 def _node_status_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:

@@ -9,6 +9,8 @@ Rules:
   as the new default.
 * A number of copies or fragments that the owner has chosen is kept. A drive that this number requires cannot be
   removed.
+* A drive that works is not removed while another drive is lost. Lost drives can be removed together.
+* A cancelled growth is a removal of the added folders. A removal can be cancelled until a disk has left the cluster.
 * A new member has caught up before an old member leaves.
 * In a cluster that is open to other hosts, only the disks are added, because its members and settings belong to all
   hosts.
@@ -25,6 +27,7 @@ import msgspec
 
 from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
+from api.client.progress import escape_for_terminal
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
     disk_bytes_per_byte,
@@ -32,9 +35,12 @@ from api.core.data.coding.bucket_schemes import (
     parse_storage_scheme,
     tolerated_disk_losses,
 )
+from api.core.data.space import disks_in_use
 from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
+from api.host.admin.reshape_waits import find_conversion_wait, find_upload_wait
 from api.host.admin.voters import add_member, remove_member
 from api.host.background import wait_until
+from api.host.folders.folder import CANCELLED_FILE
 from api.host.new_node import choose_free_node_addresses
 from api.host.restarts import RestartWaiter
 from api.host.session import run_with_admin, run_with_members
@@ -45,8 +51,10 @@ from api.operator.admin.schema import DiskDrain, DiskRemoval
 from api.operator.schema import StatusFacts
 from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
+from cluster.disk import write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.identity import any_node_uses_tcp
+from cluster.local.change_waits import ChangeWait, record_change_wait
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status_command
 from cluster.local.hosts import is_reachable_by_other_hosts
@@ -60,7 +68,7 @@ from cluster.local.server_layout import (
     read_layout,
     settings_for_redundancy_scheme,
 )
-from cluster.local.supervisor import supervisor_pid, wait_until_host_files_saved
+from cluster.local.supervisor import RUN_NAME, request_node_removal, supervisor_pid, wait_until_host_files_saved
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import human_bytes, plural
 from cluster.work_folder import ServerFolder, server_folders
@@ -71,7 +79,6 @@ from metaraft.protocol.addresses import config_with_membership
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.queries.rewrites import ListRewrites
 
 STEWARD_TIMEOUT_S = 120.0
 """How long one call of `reshape_server` waits for the steward. The supervisor does not replace any node during that
@@ -90,14 +97,23 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
     `is_changing` stays set in the layout if the steward needs more time. Errors of the disk and member operations
     propagate.
     """
+    layout = change_layout(config, lambda old: replace(old, previous_disks=_previous_disks(config, old)))
+    if layout.cancel:
+        record_change_wait(config.base, ChangeWait())
+    if layout.cancel == "growth":
+        _reverse_growth(config, new)
+        new = ()
+    elif layout.cancel:
+        _reverse_removal(config)
     layout = change_layout(
         config,
         lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
     )
     wait_until_host_files_saved(Path(config.base))
     for folder in new:
+        record_change_wait(config.base, ChangeWait(f"the new disk in {enclosing_minio_folder(folder)} to start"))
         add_server_folder(_reload_config(config), folder)
-    _register_pending_disks(_reload_config(config))
+    _register_pending_disks(_reload_config(config), layout.leaving)
     # Once the configuration is stored, the supervisor includes the new folders in its list of the server's folders.
     wait_until_host_files_saved(Path(config.base))
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
@@ -105,9 +121,15 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
         _adjust_member_count(config, staying, layout.leaving)
         _update_default_scheme(_reload_config(config), len(staying))
     config = _reload_config(config)
-    if wait_until(
-        partial(_advance_conversion_and_drain, config, len(staying), layout.leaving), STEWARD_TIMEOUT_S, pause_s=POLL_S
-    ):
+
+    def advance() -> bool:
+        if read_layout(config).leaving != layout.leaving:  # the next call handles the folder that is leaving too
+            return True
+        wait = _advance_conversion_and_drain(config, len(staying), layout.leaving)
+        record_change_wait(config.base, wait or ChangeWait())
+        return wait is None
+
+    if wait_until(advance, STEWARD_TIMEOUT_S, pause_s=POLL_S):
         change_layout(config, partial(_layout_after_reshape, config, len(staying), layout.leaving))
 
 
@@ -148,8 +170,7 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
     Raises Refused: UnknownNode if no running server has the folder, and CannotDrain or LastCopies if the other drives
     cannot do without it. Raises Unavailable (NotRunning) if the server stops in the meantime.
     """
-    layout, folders = read_layout(config), server_folders(config.base)
-    found = next((one for one in folders if folder in (Path(one.path), enclosing_minio_folder(Path(one.path)))), None)
+    layout, folders, found = read_layout(config), server_folders(config.base), find_server_folder(config, folder)
     if found is None and not {str(folder), *map(str, folder.glob(".trilith"))} & {*layout.retired}:
         known = ", ".join(one.path for one in folders)
         advice = (
@@ -164,31 +185,61 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
         return
     if read_layout(config).leaving:
         observer.notice(
-            f"the removal continues if you interrupt this command; {status_command(config.base)} also shows the "
-            "progress"
+            "the removal continues if you interrupt this command. To cancel it, run the command again with --cancel. "
+            f"{status_command(config.base)} also shows the progress"
         )
-
-    def is_finished() -> bool:
-        return not read_layout(config).leaving or supervisor_pid(Path(config.base)) is None
-
-    shown: list[str] = []
-    while not wait_until(is_finished, PROGRESS_INTERVAL_S if shown else POLL_S, pause_s=POLL_S / 4):
-        before, shown = shown, _read_removal_progress(config) or shown
-        for line in (line for line in shown if line not in before):
-            observer.notice(line)
-    if supervisor_pid(Path(config.base)) is None:
-        raise Unavailable(
-            "NotRunning", "the server has stopped; start it again with this folder, and the removal continues"
-        )
-    wait_until_host_files_saved(Path(config.base))
+    wait_for_drive_change(config, observer, lambda layout: not layout.leaving)
+    if find_server_folder(config, folder) is not None:
+        raise Refused("Cancelled", f"the removal was cancelled, so {folder} stays in the server")
     observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
         "It still contains the cluster's keys"
     )
 
 
-def _read_removal_progress(config: Config) -> list[str]:
-    """Return the status lines about the removal of a folder, including any problem that blocks it.
+def find_server_folder(config: Config, folder: Path) -> ServerFolder | None:
+    """Return the folder of the running server that the operator calls `folder`, or None."""
+    folders = server_folders(config.base)
+    return next((one for one in folders if folder in (Path(one.path), enclosing_minio_folder(Path(one.path)))), None)
+
+
+def added_folders(config: Config) -> list[ServerFolder]:
+    """Return the folders that have got a disk since the server last finished a change of its drives."""
+    previous = {*_previous_disks(config, read_layout(config))}
+    return [one for one in _remaining_folders(config, ()) if previous.isdisjoint(one.nodes)]
+
+
+def _previous_disks(config: Config, layout: ServerLayout) -> tuple[str, ...]:
+    """Return one disk of each folder that the server had before the change in progress, or before its next change."""
+    folders = server_folders(config.base)
+    # The configuration lists the disks in the order of their addition.
+    disks = {one.path: node.name for node in config.chunkd for one in folders if node.name in one.nodes}
+    return layout.previous_disks or tuple(disks.values())[: layout.drives]
+
+
+def wait_for_drive_change(config: Config, observer: ActionObserver, is_done: Callable[[ServerLayout], bool]) -> None:
+    """Report the progress of a change of the drives until `is_done` accepts the layout.
+
+    Raises Unavailable (NotRunning) if the server stops in the meantime.
+    """
+
+    def is_finished() -> bool:
+        return is_done(read_layout(config)) or supervisor_pid(Path(config.base)) is None
+
+    shown: list[str] = []
+    while not wait_until(is_finished, PROGRESS_INTERVAL_S if shown else POLL_S, pause_s=POLL_S / 4):
+        before, shown = shown, _read_change_progress(config) or shown
+        for line in (line for line in shown if line not in before):
+            observer.notice(line)
+    if supervisor_pid(Path(config.base)) is None:
+        raise Unavailable(
+            "NotRunning", "the server has stopped; start it again with the same folders, and the change continues"
+        )
+    wait_until_host_files_saved(Path(config.base))
+
+
+def _read_change_progress(config: Config) -> list[str]:
+    """Return the status lines about a change of the drives, including any problem that blocks it.
 
     The list is empty if the status is unavailable.
     """
@@ -199,39 +250,81 @@ def _read_removal_progress(config: Config) -> list[str]:
             facts = decode(client.call("GET", "/status"), StatusFacts)
     except TrilithError:
         return []
-    lines = [
-        line
+    return [
+        escape_for_terminal(line)
         for one in facts.findings
         if one.subject == "folders" and one.is_problem
-        for line in (one.text, *one.details)
+        for line in (one.text_with_command, *one.details, *(f"waiting for {wait}" for wait in one.waits_for))
     ]
-    left = [(one.name, one.draining) for one in facts.chunkds if one.is_draining and one.draining]
-    return [*lines, *(f"{plural(chunks, 'chunk is', 'chunks are')} left on {name}" for name, chunks in left)]
+
+
+def check_folder_removal(
+    config: Config, folders: Sequence[ServerFolder], observer: ActionObserver, request: DiskRemoval
+) -> list[DiskRemovalPlan]:
+    """Describe the removal of the `folders`, and return the plans for their disks. Changes nothing.
+
+    Raises Refused (CannotDrain, LastCopies) if the other drives cannot do without these folders.
+    """
+    layout, nodes = read_layout(config), [name for one in folders for name in one.nodes]
+    staying = _remaining_folders(config, [*nodes, *layout.leaving])
+    if is_reachable_by_other_hosts(config):
+        raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
+    if not staying:
+        raise Refused("CannotDrain", "the server would have no other folder left")
+    disks = [node.name for node in config.chunkd if node.name in nodes]
+    removals = [_run_admin_action_quietly(config, partial(plan_removal, name=name)) for name in disks]
+    lost = ", ".join(_run_admin_action_quietly(config, partial(_find_lost_folders, staying)))
+    if any(one.serves for one in removals) and (lost or layout.leaving):
+        raise Refused(
+            "CannotDrain",
+            f"{_folder_names(folders)} works, but {lost} does not. Remove or replace the drive that does not work first"
+            if lost
+            else "another folder is already being removed from the server; wait for that removal, or cancel it",
+        )
+    shrink = partial(_describe_server_shrink, layout, len(staying), [*disks, *layout.leaving])
+    for line in _run_admin_action_quietly(config, shrink):
+        observer.result_line(line)
+    if lost:
+        observer.result_line(f"{lost} does not work either, and the removal may wait until it is replaced or removed")
+    if any(one.serves for one in removals) and (
+        wait := _run_admin_action_quietly(config, partial(find_upload_wait, drives=len(staying)))
+    ):
+        observer.result_line(f"the removal will wait for {wait.text}")
+    for one in (one for one in removals if not one.serves):
+        one.raise_if_risky(accepted=request.lose_chunks)
+    return removals
+
+
+async def _find_lost_folders(folders: Sequence[ServerFolder], admin: Admin) -> list[str]:
+    """Return the names of the `folders` whose drive or disk does not work."""
+    nodes = admin.nodes.status()
+    working = {one.name for one in nodes if one.connected and one.status and one.status.state != "failed"}
+    return [_folder_names([one]) for one in folders if not one.works or working.isdisjoint(one.nodes)]
+
+
+def _folder_names(folders: Sequence[ServerFolder]) -> str:
+    return ", ".join(str(enclosing_minio_folder(Path(one.path))) for one in folders)
+
+
+def _layout_without(folders: Sequence[ServerFolder], layout: ServerLayout) -> ServerLayout:
+    leaving = (*layout.leaving, *(name for one in folders for name in one.nodes))
+    return replace(layout, is_changing=True, leaving=leaving, retired=(*layout.retired, *(one.path for one in folders)))
 
 
 def _begin_folder_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
-    layout, drives = read_layout(config), len(_remaining_folders(config, folder.nodes))
-    if is_reachable_by_other_hosts(config):
-        raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
-    if layout.leaving or not drives:
-        raise Refused(
-            "CannotDrain",
-            "another folder is already being removed from the server"
-            if drives
-            else "the server would have no other folder left",
-        )
-    disks = [node.name for node in config.chunkd if node.name in folder.nodes]
-    for line in _run_admin_action_quietly(config, partial(_describe_server_shrink, layout, drives, disks)):
-        observer.result_line(line)
-    removals = [_run_admin_action_quietly(config, partial(plan_removal, name=name)) for name in disks]
-    for lost in (one for one in removals if not one.serves):
-        lost.raise_if_risky(accepted=request.lose_chunks)
+    before, removals = read_layout(config), check_folder_removal(config, [folder], observer, request)
     if request.plan:
         return
-    if drives < MEMBERS:
+    staying = _remaining_folders(config, [*folder.nodes, *before.leaving])
+    if sum(one.works for one in staying) < MEMBERS:
         observer.confirm()
-    retired = (*layout.retired, folder.path)
-    change_layout(config, lambda old: replace(old, is_changing=True, leaving=folder.nodes, retired=retired))
+
+    def begin(layout: ServerLayout) -> ServerLayout:
+        if layout.cancel or layout.leaving != before.leaving:
+            raise Refused("CannotDrain", "another command is changing the server's drives; run this command again")
+        return _layout_without([folder], layout)
+
+    change_layout(config, begin)
     wait_until_host_files_saved(Path(config.base))
     for lost in (one for one in removals if request.lose_chunks and not one.serves):
         change_disk(config, lost.name, request)
@@ -286,11 +379,45 @@ def _remaining_folders(config: Config, leaving: Collection[str]) -> list[ServerF
     return [one for one in server_folders(config.base) if disks.intersection(one.nodes)]
 
 
-def _register_pending_disks(config: Config) -> None:
+def _register_pending_disks(config: Config, leaving: Collection[str]) -> None:
     """Register the disks whose addition was interrupted after their section was written to cluster.toml."""
-    known = {disk.node for disk in _run_admin_action_quietly(config, Admin.read_space).disks}
+    known = {disk.node for disk in _run_admin_action_quietly(config, Admin.read_space).disks}.union(leaving)
     for node in (one for one in config.chunkd if one.name not in known and not is_reachable_by_other_hosts(config)):
+        record_change_wait(config.base, ChangeWait(f"the new disk {node.name} to start"))
         add_daemon(config, NewDiskOptions(node.name))
+
+
+# ---- cancelled changes
+
+
+def _reverse_growth(config: Config, new: Sequence[Path]) -> None:
+    """Turn a cancelled growth into the removal of the added folders. The `new` folders are not added."""
+    for folder in new:  # an empty folder would be added again
+        folder.mkdir(exist_ok=True)
+        write_file(folder / CANCELLED_FILE, b"", 0o600)
+    wait_until_host_files_saved(Path(config.base))
+    folders = [*(ServerFolder(str(one), (), works=True) for one in new), *added_folders(_reload_config(config))]
+    change_layout(config, lambda old: replace(_layout_without(folders, old), cancel="", is_reverting=True))
+
+
+def _reverse_removal(config: Config) -> None:
+    """Put the folders of a cancelled removal back into use, unless one of their disks has already left the cluster."""
+    leaving = read_layout(config).leaving
+    folders = [one for one in server_folders(config.base) if not {*one.nodes}.isdisjoint(leaving)]
+    disks = [node.name for node in config.chunkd if node.name in leaving]
+    in_use = {disk.node for disk in disks_in_use(_run_admin_action_quietly(config, Admin.read_space))}
+    if not disks or not in_use.issuperset(disks):
+        change_layout(config, lambda old: replace(old, cancel=""))
+        return
+    for name in disks:
+        change_disk(config, name, DiskDrain(cancel=True))
+    for name in sorted({*leaving} - {node.name for node in config.nodes}):  # a member that has left cannot return
+        request_node_removal(Path(config.base, RUN_NAME), name)
+        for folder in (Path(one.path, name) for one in folders if one.works):
+            if folder.exists():
+                _delete_folder_when_unused(folder)
+    retired = tuple(path for path in read_layout(config).retired if all(path != one.path for one in folders))
+    change_layout(config, lambda old: replace(old, leaving=(), retired=retired, cancel="", is_reverting=True))
 
 
 # ---- members
@@ -325,6 +452,9 @@ def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], leavin
 
 def _add_member(config: Config, folder: Path, name: str) -> str:
     """Add a member in a folder, or resume adding the member `name`. Returns the member's name."""
+    record_change_wait(
+        config.base, ChangeWait(f"the new metadata member in {enclosing_minio_folder(folder)} to catch up")
+    )
     name = name or next_member_name(config, run_with_members(config, MembershipClient.wait_for_leader).in_force)
     if any_node_uses_tcp(config):
         create_node_certificate(config, name, MEMBER)
@@ -344,6 +474,7 @@ def _remove_members(config: Config, kept: Collection[str], staying: Sequence[Ser
     working = {name for one in staying if one.works for name in one.nodes}
     for node in sorted({*config.member, *known}, key=lambda node: (node.name in working, node.slot)):
         if node.name not in kept:
+            record_change_wait(config.base, ChangeWait(f"the metadata member {node.name} to leave"))
             remove_member(_reload_config(config), node.name)
             if node.name in working:
                 _delete_folder_when_unused(config.path(node.directory))
@@ -376,6 +507,7 @@ def _update_default_scheme(config: Config, drives: int) -> None:
     until all API processes use it."""
     layout = read_layout(config)
     if (default := _default_scheme_for_drives(config, layout, drives)) != configured_redundancy_scheme(config):
+        record_change_wait(config.base, ChangeWait(f"the processes to restart with {_describe_scheme(default)}"))
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
         wait_until_host_files_saved(Path(config.base))
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
@@ -389,23 +521,28 @@ def _update_default_scheme(config: Config, drives: int) -> None:
         sharing.finish(restarts)
 
 
-def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collection[str]) -> bool:
-    """Do the next step in converting the buckets and draining the `leaving` disks. Returns whether everything is
-    done."""
-    layout = read_layout(config)
-    is_fitted = not layout.has_automatic_redundancy(config) or is_reachable_by_other_hosts(config)
-    is_fitted = is_fitted or _run_admin_action_quietly(config, partial(_convert_buckets_to_default, layout, drives))
-    for name in (node.name for node in _reload_config(config).chunkd if node.name in leaving):
-        planned = _run_admin_action_quietly(config, partial(plan_removal, name=name))
-        if planned.serves and not (is_fitted and _drain_disk_and_check_done(config, planned)):
-            return False
-        change_disk(_reload_config(config), name, DiskRemoval())
-    return is_fitted
+def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collection[str]) -> ChangeWait | None:
+    """Do the next step in converting the buckets and draining the `leaving` disks. Returns what the change is waiting
+    for, or None if everything is done."""
+    layout, wait = read_layout(config), None
+    if layout.has_automatic_redundancy(config) and not is_reachable_by_other_hosts(config):
+        wait = _run_admin_action_quietly(config, partial(_convert_buckets_to_default, layout, drives))
+    names = [node.name for node in _reload_config(config).chunkd if node.name in leaving]
+    plans = [_run_admin_action_quietly(config, partial(plan_removal, name=name)) for name in names]
+    # All disks drain together, so that no chunk moves from one leaving disk to another.
+    left = [one for one in plans if one.serves and (wait or not _drain_disk_and_check_done(config, one))]
+    for one in (one for one in plans if not (one.serves and left)):
+        change_disk(_reload_config(config), one.name, DiskRemoval())
+    if wait or not left:
+        return wait
+    chunks = plural(sum(one.report.chunks for one in left), "chunk")
+    uploads = _run_admin_action_quietly(config, partial(find_upload_wait, drives=drives))
+    return uploads or ChangeWait(f"{chunks} to move to the other drives")
 
 
-async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> bool:
-    """Switch the buckets that need it to the default storage scheme (replicas or erasure coding). Returns whether all
-    their objects have been converted."""
+async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> ChangeWait | None:
+    """Switch the buckets that need it to the default storage scheme (replicas or erasure coding). Returns what their
+    conversion is waiting for, or None if all their objects have been converted."""
     default, previous = (
         parse_storage_scheme(configured_redundancy_scheme(admin.config)),
         {*map(parse_storage_scheme, layout.automatic)},
@@ -413,7 +550,11 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
 
     def needs_default(scheme: Scheme) -> bool:
         is_weaker = scheme in previous and tolerated_disk_losses(scheme) < tolerated_disk_losses(default)
-        return is_weaker or (bool(layout.leaving) and scheme.disks > drives)
+        # The first of the automatic schemes is from before the change that was cancelled.
+        is_cancelled = (
+            layout.is_reverting and scheme != default and scheme in map(parse_storage_scheme, layout.automatic[1:])
+        )
+        return is_weaker or is_cancelled or (bool(layout.leaving) and scheme.disks > drives)
 
     buckets = await buckets_by_scheme(admin.meta)
     fitted = [*buckets.get(default, ())]
@@ -422,11 +563,7 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
-    # Check for buckets that are changing their storage scheme before checking the steward's rewrite queue, because such
-    # a conversion adds to that queue.
-    if (await admin.read_space()).converting:
-        return False
-    return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
+    return await find_conversion_wait(admin, fitted)
 
 
 def _drain_disk_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool:
@@ -442,7 +579,7 @@ def _drain_disk_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool
 
 
 def _layout_after_reshape(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
-    if layout.leaving != handled:  # the removal of another folder was requested in the meantime
+    if layout.leaving != handled or layout.cancel:  # the operator has made another request in the meantime
         return layout
     return ServerLayout(
         drives,

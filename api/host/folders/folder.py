@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from api.host.folders.node_locations import FolderContents, Mount
@@ -41,6 +41,9 @@ from cluster.process import CRASHED_VARIABLE, remove_pid, use_single_malloc_aren
 from cluster.volumes import depth_in_file_system, has_file_system_aborted, is_mount_point, is_on_spinning_drive
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
 
+CANCELLED_FILE = "cancelled"
+"""The file that marks a drive whose addition or replacement was cancelled. The server does not use such a drive."""
+
 _NODE_FOLDER_NAME = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET_FILE_NAME = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
 _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
@@ -65,6 +68,12 @@ class FolderScan:
     replacing: frozenset[str] = frozenset()
     """The members whose replacement is not finished."""
     has_foreign_files: bool = False
+    is_cancelled: bool = False
+
+    @property
+    def device(self) -> str:
+        """The device number of the folder's file system, or "" if the folder cannot be read."""
+        return self.identity.partition("-")[0]
 
     @property
     def config(self) -> Config | None:
@@ -245,6 +254,8 @@ class HostFolder:
 
         On a solid-state drive, which has no spin-down to disturb, the check also reads a file.
         """
+        if self._scan.is_cancelled:  # such a drive is released in the same way as a failed drive
+            raise OSError(errno.EROFS, "its replacement was cancelled")
         if has_file_system_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")
         check_file_system_writable(
@@ -369,9 +380,10 @@ def _scan_folder(folder: Path) -> FolderScan:
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
     _require_same_drive(folder, identity)  # an unmount during the scan must not look like an empty folder
     is_foreign = not all(_ON_EMPTY_DRIVES.fullmatch(name) or _NODE_FOLDER_NAME.fullmatch(name) for name in names)
-    return FolderScan(
+    scan = FolderScan(
         identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing, is_foreign
     )
+    return replace(scan, is_cancelled=CANCELLED_FILE in names and (folder / CANCELLED_FILE).is_file())
 
 
 def _folder_to_scan(folder: Path) -> Path:

@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from api.host.folders import forks
-from api.host.folders.folder import HostFolder
+from api.host.folders.folder import CANCELLED_FILE, HostFolder
 from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
 from api.host.folders.own_files import (
     CLUSTER_KEY,
@@ -86,6 +86,7 @@ class FolderSet(ExitStack):
         self.is_server = self.keeps_copies = is_server
         self.base = self.home = paths[0]
         self._check = check
+        self._root_device = str(os.stat("/").st_dev)
         self._copy = HostFilesCopy()
         self._work_folder_files: Files = {}
         self._placement = NodePlacement({}, {}, {str(paths[0])}, [])
@@ -108,10 +109,18 @@ class FolderSet(ExitStack):
         return len({locations[node.name].folder for node in self.config.chunkd if node.name in locations})
 
     @property
+    def staying_drive_count(self) -> int:
+        """The number of folders in which the server has a disk that is not being removed."""
+        staying = {node.name for node in self.config.chunkd}.difference(self.layout.leaving)
+        return sum(not staying.isdisjoint(nodes) for nodes in self._nodes_by_folder.values())
+
+    @property
     def new_folders(self) -> list[HostFolder]:
         """The given folders that the server has not added yet: empty drives, and drives with an unused disk of this
         cluster."""
         mounts, retired = {one.path: one.scan.mount for one in self.folders}, self.layout.retired
+        used, devices = [one.path for one in self.used_folders], {one.scan.device for one in self.used_folders}
+        devices.add(self._root_device)
         return [
             one
             for one in self.folders
@@ -122,7 +131,7 @@ class FolderSet(ExitStack):
                 one.scan.cluster_id == self.config.cluster_id
                 or (
                     not (one.scan.cluster_id or one.scan.has_foreign_files)
-                    and is_new_drive(one.path, mounts, [other.path for other in self.used_folders])
+                    and is_new_drive(one.path, mounts, used, is_apart=one.scan.device not in devices)
                 )
             )
         ]
@@ -144,6 +153,14 @@ class FolderSet(ExitStack):
         for name, one in sorted(self._placement.locations.items()):
             nodes[one.folder] = (*nodes.get(one.folder, ()), name)
         return nodes
+
+    @property
+    def leaving_folders(self) -> list[Path]:
+        """The folders that are being removed from the server, as they were given."""
+        layout = self.layout
+        paths = [path for path, nodes in self._nodes_by_folder.items() if not {*nodes}.isdisjoint(layout.leaving)]
+        # A folder has no nodes during the last step of its removal.
+        return [enclosing_minio_folder(Path(one)) for one in paths or (layout.retired[-1:] if layout.leaving else ())]
 
     def _is_folder_retired(self, one: HostFolder) -> bool:
         path = str(one.path)
@@ -280,8 +297,7 @@ class FolderSet(ExitStack):
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None
         if one.failure:
-            failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_drive_failure(one))
-            return replace(failed, failure=one.failure)
+            return self._finding_for_failed_drive(one, nodes)
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
             return cause(f"the folder {name} is missing", remedy if nodes else "Create the folder on its drive")
@@ -321,6 +337,14 @@ class FolderSet(ExitStack):
             text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
             return FolderFinding("degraded", text)
         return None
+
+    def _finding_for_failed_drive(self, one: HostFolder, nodes: tuple[str, ...]) -> FolderFinding:
+        name, remedy = str(enclosing_minio_folder(one.path)), self._remedy_for_drive_failure(one)
+        text = f"the drive of {name} has failed ({one.failure})"
+        if one.scan.is_cancelled:
+            text = f"the replacement of the drive of {name} was cancelled"
+            remedy += f". To use the drive after all, delete {one.path / CANCELLED_FILE}"
+        return FolderFinding("degraded", text, (), nodes, remedy, name, failure=one.failure)
 
     def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:

@@ -8,13 +8,13 @@ drives.
 * If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
   replaces it. That task runs the same checks as the operator's commands, so it never drops a last replica or loses the
   quorum.
+* If the operator cancels a change of the drives, the task that makes the change is stopped (`api.host.admin.cancel`).
 * A server that cannot serve without an operator's help exits. Under `trilith up`, the health checks fail instead.
 """
 
 import math
 from collections import Counter
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -24,12 +24,14 @@ from msgspec.structs import replace
 from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
 from api.client.terminal import print_message
+from api.host.folders.change_times import ChangeTimes
 from api.host.folders.folder import HostFolder
 from api.host.folders.folder_set import FolderSet
-from api.runtime.workers.tasks import ReplaceNode, Reshape, run_task_in_subprocess
+from api.runtime.workers.tasks import ReplaceNode, Reshape, Task, run_task_in_subprocess
 from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
+from cluster.local.change_waits import ChangeWait, record_change_wait
 from cluster.local.endpoints import FAILED_FILE
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_reachable_by_other_hosts
@@ -79,6 +81,10 @@ class FolderMonitor:
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
         self._reshape_error = ""
+        self._changes = ChangeTimes(folders.base)
+        # The running task, and the folder in which it replaces a node. The folder is None for a change of the layout.
+        self._task: tuple[trio.CancelScope, HostFolder | None] = trio.CancelScope(), None
+        self._has_seen_cancel_request = False
         # The folders added so far while the server is growing to more drives.
         self._added_folders: list[HostFolder] = []
         self._is_handling_failed_drives = False
@@ -102,6 +108,7 @@ class FolderMonitor:
                     await trio.to_thread.run_sync(self._refresh)
                 must_move = is_down and await trio.to_thread.run_sync(self._needs_work_folder)
                 self._react_to_drive_changes()
+                self._stop_cancelled_task()
                 self._publish_findings(cause := self._reason_host_cannot_serve())
                 if must_move or (cause and folders.is_server):
                     break
@@ -112,7 +119,7 @@ class FolderMonitor:
                 ):
                     self._is_handling_failed_drives = True
                     nursery.start_soon(self._handle_failed_drives)
-                if not self._is_busy and (self._nodes_to_check() or self._is_layout_change_due):
+                if not self._is_busy and (self._nodes_to_check() or self._is_layout_change_due or self._new_drives):
                     self._is_busy = True
                     nursery.start_soon(self._run_next_recovery_or_layout_task)
                 with trio.move_on_after(self._scan_interval_s):
@@ -225,26 +232,61 @@ class FolderMonitor:
             if one.failure and len(folders.folders) > 1
         }
         found = [replace(one, remedy=_KEEP_DRIVE_REMEDY) if one.folder in needed else one for one in folders.findings()]
-        found += self._failed_replacements.values()
-        for one in filter(self._is_folder_being_rebuilt, folders.folders):
-            path, nodes = str(enclosing_minio_folder(one.path)), self._node_names_in_folder(one)
-            found.append(
-                FolderFinding("degraded", f"the server is rebuilding the data on {path}", (), nodes, "", path, True)
-            )
-        if not folders.needs_layout_change:
+        found += (finding for one in folders.folders for finding in self._rebuild_findings(one))
+        changes = {str(one.path) for one in folders.folders if self._may_be_rebuilt(one)}
+        if folders.needs_layout_change:
+            changes.add(change := "removal" if folders.layout.leaving else "growth")
+            found.append(replace(self._layout_change_finding(), since_ms=self._changes.began_ms(change)))
+        if self._changes.store(changes):
+            self._supervisor.changed.set()
+        return found
+
+    def _rebuild_findings(self, folder: HostFolder) -> list[FolderFinding]:
+        """Return the entries of the status about the nodes that are being replaced in a folder, and about the data that
+        a new drive still lacks."""
+        path, nodes = str(enclosing_minio_folder(folder.path)), self._node_names_in_folder(folder)
+        failures = self._failed_replacements
+        found = [failures[name] for name in nodes if name in failures and not folder.scan.is_cancelled]
+        has_no_disk = any(
+            node.name in nodes and node.name not in folder.contents(self._folders.config).nodes
+            for node in self._folders.config.chunkd
+        )
+        progress = FolderFinding("degraded", f"the server is rebuilding the data on {path}", folder=path, progress=True)
+        if self._is_folder_being_rebuilt(folder):
+            found.append(replace(progress, nodes=nodes))
+        if not (self._may_be_rebuilt(folder) and (str(folder.path) in self._changes or (found and has_no_disk))):
             return found
-        layout = folders.layout
-        if layout.leaving:
-            text = f"the server is taking out {enclosing_minio_folder(Path(layout.retired[-1]))}"
+        since_ms, cancel = self._changes.began_ms(str(folder.path)), ("disk", "replace", path, "--cancel")
+        # The entry lists no nodes while they work, so that it does not hide their faults.
+        return [replace(one, since_ms=since_ms, cancel=cancel) for one in found or [progress]]
+
+    def _may_be_rebuilt(self, folder: HostFolder) -> bool:
+        is_leaving = not {*self._folders.layout.leaving}.isdisjoint(self._node_names_in_folder(folder))
+        return not (is_leaving or folder.failure) and (folder.hangs or folder in self._folders.used_folders)
+
+    @property
+    def _new_drives(self) -> list[HostFolder]:
+        """The folders whose drive was replaced, and does not have all its data yet."""
+        return [one for one in self._folders.folders if str(one.path) in self._changes]
+
+    def _layout_change_finding(self) -> FolderFinding:
+        folders, layout = self._folders, self._folders.layout
+        drives, cancel = folders.staying_drive_count + len(folders.new_folders), tuple[str, ...]()
+        if leaving := folders.leaving_folders:
+            text = f"the server is taking out {', '.join(map(str, leaving))}"
+            cancel = ("disk", "remove", str(leaving[0]), "--cancel")
+        elif layout.is_reverting and drives <= layout.previous_drives:
+            text = f"the server is returning to {plural(drives, 'drive')} after a cancelled change"
         else:
-            text = f"the server is growing to {plural(folders.drive_count + len(folders.new_folders), 'drive')}"
+            text = f"the server is growing to {plural(drives, 'drive')}"
+            cancel = ("disk", "add", "--cancel") if drives > layout.previous_drives else ()
         if self._reshape_error:
-            return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
+            return FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}", cancel=cancel)
         new = {name for one in self._added_folders if not one.problem for name in self._node_names_in_folder(one)}
         # List the new nodes in this entry of the cluster status, so that their brief downtime is not reported as a
         # separate problem.
         nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
-        return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
+        return FolderFinding("degraded", text, nodes=nodes, progress=True, cancel=cancel, drives=drives)
 
     def _is_folder_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
@@ -335,21 +377,47 @@ class FolderMonitor:
         time, because each may change the metadata members."""
         with suppress(TrilithError):
             suspects, facts = self._nodes_to_check(), await self._read_status()
-            if (
-                facts["leader"]
-                and not await self._check_and_replace_nodes(suspects, facts)
-                and self._is_layout_change_due
-                and facts["ready"]
-            ):
-                await self._change_server_layout()
+            if facts["leader"] and not await self._check_and_replace_nodes(suspects, facts):
+                self._finish_rebuilds(facts)
+                layout = self._folders.layout
+                # A new disk that never starts keeps the server from being ready, and must still be removable.
+                if self._is_layout_change_due and (facts["ready"] or layout.cancel or layout.leaving):
+                    await self._change_server_layout()
+                elif self._is_layout_change_due:
+                    names = ", ".join(one["name"] for one in facts["chunkds"] if not one["registered"])
+                    record_change_wait(self._folders.base, ChangeWait(f"{names or 'the server'} to start"))
         self._is_busy = False
+
+    def _finish_rebuilds(self, facts: dict[str, Any]) -> None:
+        """End the replacement of the drives whose nodes work, once the status reports no chunk left to repair."""
+        lacking = facts["under_replicated"]
+        if "replicas" not in facts["unknown"] and (lacking is None or lacking["chunks"] == lacking["lost"]):
+            for one in self._new_drives:
+                if not self._is_folder_being_rebuilt(one) and self._failed_replacements.keys().isdisjoint(
+                    self._node_names_in_folder(one)
+                ):
+                    self._changes.finish(str(one.path))
+                    self._supervisor.changed.set()
+
+    async def _run_task(self, task: Task, folder: HostFolder | None = None) -> None:
+        """Run a task until it finishes, or until the operator cancels the change that it makes."""
+        self._task = trio.CancelScope(), folder
+        with self._task[0]:
+            await run_task_in_subprocess(self._config, task)
+
+    def _stop_cancelled_task(self) -> None:
+        (scope, folder), is_requested = self._task, bool(self._folders.layout.cancel)
+        is_new_request = is_requested and not self._has_seen_cancel_request
+        if is_new_request if folder is None else folder.scan.is_cancelled:
+            scope.cancel()
+        if is_new_request:
+            self._next_attempt_at.pop(_RESHAPE_KEY, None)
+        self._has_seen_cancel_request = is_requested
 
     async def _change_server_layout(self) -> None:
         self._added_folders += [one for one in self._folders.new_folders if one not in self._added_folders]
         try:
-            await run_task_in_subprocess(
-                self._config, Reshape(tuple(str(one.path) for one in self._folders.new_folders))
-            )
+            await self._run_task(Reshape(tuple(str(one.path) for one in self._folders.new_folders)))
         except (TrilithError, OSError) as error:
             self._failures[_RESHAPE_KEY] += 1
             self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after_failures(
@@ -410,7 +478,7 @@ class FolderMonitor:
         self._rebuilding_until[name] = math.inf
         self._supervisor.changed.set()
         try:
-            await run_task_in_subprocess(self._config, ReplaceNode(name))
+            await self._run_task(ReplaceNode(name), folder)
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
             self._next_attempt_at[name] = trio.current_time() + RETRY.delay_after_failures(self._failures[name])

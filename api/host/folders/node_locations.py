@@ -109,21 +109,23 @@ def locate_nodes(
     return NodePlacement(locations, directories, own, spare)
 
 
-def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path]) -> bool:
+def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path], *, is_apart: bool) -> bool:
     """Return whether an additional, empty folder is on a mounted drive.
 
-    The folder must be mounted in the same way (`Mount`) as all given folders with the same parent. If there are none,
-    it must be mounted in the same way as one of the `used` folders.
+    The folder must be mounted in the same way (`Mount`) as all given folders with the same parent. That suffices only
+    if one of those folders is in use, because new mount points resemble each other while all their drives are missing.
+    Otherwise it must also be mounted in the same way as one of the `used` folders, and be apart from them: neither on
+    their file systems nor on the root file system.
     """
     if (mount := mounts[folder]) is None:
         return False
     parent = enclosing_minio_folder(folder).parent
-    beside = [
-        one for path, one in mounts.items() if one and path != folder and enclosing_minio_folder(path).parent == parent
-    ]
-    if beside:
-        return all(map(mount.is_mounted_like, beside))
-    return any(one is not None and mount.is_mounted_like(one) for one in map(mounts.get, used))
+    beside = {path: one for path, one in mounts.items() if one and enclosing_minio_folder(path).parent == parent}
+    if not all(map(mount.is_mounted_like, beside.values())):
+        return False
+    if not beside.keys().isdisjoint(used):
+        return True
+    return is_apart and any(one is not None and mount.is_mounted_like(one) for one in map(mounts.get, used))
 
 
 def _previous_node_locations(

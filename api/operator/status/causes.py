@@ -71,7 +71,7 @@ def _merge_into_cause(
     if not finding.progress and len(cause.nodes) > 1:
         details.append(f"the affected processes are {join_names([*cause.nodes])}")
     verdict = (
-        _describe_drive_loss_tolerance(survey)
+        _describe_drive_loss_tolerance(survey, cause.drives or len(survey.facts.chunkds))
         if finding.progress
         else _describe_client_and_data_impact(survey, is_blocked=is_blocked)
     )
@@ -100,14 +100,14 @@ def _describe_client_and_data_impact(survey: StatusInputs, *, is_blocked: bool) 
     return f"{service}, and no data is at risk"
 
 
-def _describe_drive_loss_tolerance(survey: StatusInputs) -> str:
+def _describe_drive_loss_tolerance(survey: StatusInputs, drives: int) -> str:
     """Return a sentence that states whether a server can tolerate the loss of a drive while its drives are changing.
 
     The loss is tolerated if all members vote, all disks work, and all chunks have the replicas of the final layout. The
-    sentence is empty for a server with fewer than three disks, which can never keep serving without one of them.
+    sentence is empty if there will be fewer than three `drives`, because such a server never keeps serving without one.
     """
     facts, space = survey.facts, survey.space
-    if len(facts.chunkds) < 3:
+    if drives < 3:
         return ""
     layout, under_replicated = facts.protection, facts.under_replicated
     is_safe = (

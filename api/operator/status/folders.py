@@ -1,13 +1,49 @@
 """The status section for this host's folders, as its supervisor reports them (`api.host.folders`)."""
 
+from collections.abc import Iterator
+
+from api.core.data.coding.bucket_schemes import parse_storage_scheme
 from api.operator.status.report import RootCause, SectionReport, StatusInputs
-from cluster.work_folder import read_folder_problems
+from cluster.local.change_waits import ChangeWait, read_change_wait
+from cluster.local.server_layout import configured_redundancy_scheme
+from cluster.work_folder import FolderFinding, read_folder_problems
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the folders that do not work, a change of the drives, and the files that were repaired."""
     for one in read_folder_problems(survey.config.unresolved_path(survey.config.run)):
         survey.covered.update(one.nodes)
-        cause = RootCause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None
-        text = one.text if cause else one.text_with_remedy
-        report.add(one.severity, text, *one.words, cause=cause, progress=one.progress, folder=one.folder)
+        wait = read_change_wait(survey.config.base) if one.drives and one.progress else ChangeWait()
+        cause = RootCause(one.subject, one.nodes, one.remedy, drives=one.drives) if one.nodes or one.progress else None
+        report.add(
+            one.severity,
+            one.text if cause else one.text_with_remedy,
+            *one.words,
+            cause=cause,
+            progress=one.progress,
+            folder=one.folder,
+            since_ms=one.since_ms or None,
+            waits_for=tuple(_describe_waits(survey, one, wait)) if one.progress else (),
+            cancel=one.cancel,
+        )
+        if wait.words:  # a separate problem, because it needs the operator and so must send an alert
+            report.add("degraded", f"the change of the drives is waiting for {wait.text}", *wait.words)
+
+
+def _describe_waits(survey: StatusInputs, change: FolderFinding, step: ChangeWait) -> Iterator[str]:
+    """Yield what a change of the drives is waiting for: its current step, and the faults that hold up that step."""
+    facts = survey.facts
+    if survey.space is None:
+        yield "a quorum of the metadata members"
+        return
+    if step.text:
+        yield step.text
+    elif not change.drives:
+        yield "the new drive's processes to start and catch up" if change.nodes else "the data to be rebuilt"
+    others = [one for one in facts.chunkds if one.name not in change.nodes]
+    needed = parse_storage_scheme(configured_redundancy_scheme(survey.config)).disks
+    # Data moves only if the disks that stay have a place for each of its replicas or fragments.
+    if sum(one.state == "ok" and not one.is_draining for one in facts.chunkds) < needed:
+        for one in (one for one in others if one.state not in ("ok", "starting")):
+            fault = {"failed": "has failed", "new_disk": "is not in use yet"}.get(one.state, f"is {one.state}")
+            yield f"the disk {one.folder or one.name}, which {fault.replace('_', '-')}"

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 import trio
+from msgspec.structs import replace
 
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.worker_reports import ClusterWorkerStates
@@ -74,13 +75,14 @@ class RootCause(NamedTuple):
 
     It explains the faults of its `nodes`, and of all nodes on its `host`. `name` is the same in all processes. `remedy`
     is the advice that ends the finding's text, after the sentence that says whether clients are served and data is at
-    risk.
+    risk. `drives` is the number of drives after an addition or a removal of drives.
     """
 
     name: str
     nodes: Collection[str] = ()
     remedy: str = ""
     host: str | None = None
+    drives: int = 0
 
 
 class ClassifiedFinding(NamedTuple):
@@ -217,12 +219,15 @@ class SectionReport:
         cause: RootCause | None = None,
         is_effect: bool = False,
         folder: str = "",
+        waits_for: tuple[str, ...] = (),
+        cancel: tuple[str, ...] = (),
     ) -> None:
         """Add a finding (an entry that describes a problem or gives advice) to the status report.
 
         `arguments` are the arguments of the suggested `trilith` command, which runs on `host` (by default this
         process's host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as
-        in `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain.
+        in `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain. `cancel` has the
+        arguments of the command that cancels the work in progress.
         """
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
@@ -230,7 +235,7 @@ class SectionReport:
         has_location = bool(arguments or folder) or host is not None
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
-        command = shlex.join((*arguments, "--dir", base) if base else arguments)
+        command = shlex.join(_with_cluster_folder(arguments, base))
         # The cluster folder is unknown, and `up` in a wrong folder would create a cluster. So put a placeholder that a
         # shell rejects into the suggested command.
         if not base and arguments[:1] == ("up",):
@@ -240,6 +245,8 @@ class SectionReport:
         since = None if since_ms is None else iso_time(since_ms)
         location = (host, folder or folders.get((host, node), base)) if has_location else ("", "")
         finding = Finding(severity, text, self._subject, *location, since, seen, command, passing or progress, progress)
+        undo = f"{trilith_executable()} {shlex.join(_with_cluster_folder(cancel, base))}" if cancel else ""
+        finding = replace(finding, waits_for=waits_for, cancel_command=undo)
         self.classified.append(ClassifiedFinding(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
@@ -294,6 +301,12 @@ class SectionReport:
         """
         items = [((*item, one), one == state) for *item, state in current for one in dict.fromkeys((*possible, state))]
         self.tables.append((labels, [(name, text, float)], items))
+
+
+def _with_cluster_folder(arguments: Sequence[str], folder: str) -> list[str]:
+    """Add the option `--dir FOLDER` to the arguments of a command, unless `folder` is empty. It precedes any `--`."""
+    at = arguments.index("--") if "--" in arguments else len(arguments)
+    return [*arguments[:at], *(("--dir", folder) if folder else ()), *arguments[at:]]
 
 
 def join_names(names: Sequence[str]) -> str:

@@ -49,9 +49,17 @@ def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, ow
         ({"/data1": (0, True), "/data2": (2, True)}, False),  # a container was given the bare mount point
         ({"/home/me/data": (3, False), "/mnt/b": (0, True)}, True),
         ({"/home/me/data": (3, False), "/mnt/a": (0, True), "/mnt/b": (2, False)}, False),
+        ({"/data": (0, True), "/mnt/a": (2, False), "/mnt/b": (2, False)}, False),  # no new drive is mounted yet
+        ({"/data": (0, True), "/mnt/a": (0, True), "/mnt/b": (0, True)}, True),
     ],
 )
 def test_an_additional_folder_is_a_drive_only_if_it_is_mounted_like_the_others(mounts, is_new):
     given = {Path(path): Mount(*mount) for path, mount in mounts.items()}
     first, *_, last = given
-    assert is_new_drive(last, given, [first]) == is_new
+    assert is_new_drive(last, given, [first], is_apart=True) == is_new
+
+
+@pytest.mark.parametrize(("used", "is_new"), [("/srv/data", False), ("/mnt/a", True)])
+def test_a_folder_on_the_file_system_of_the_system_or_the_server_is_added_only_beside_a_folder_in_use(used, is_new):
+    given = dict.fromkeys((Path(used), Path("/mnt/b")), BELOW)
+    assert is_new_drive(Path("/mnt/b"), given, [Path(used)], is_apart=False) == is_new

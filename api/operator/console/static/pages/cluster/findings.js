@@ -20,8 +20,11 @@ const findingsOf = ({ findings, reasons, notes = [] }) =>
 
 const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact";
 
+const Command = ({ text }) => html`<div class="snippet"><pre class="code" tabindex="0">${text}</pre><${CopyButton} quiet text=${text} /></div>`;
+
 function Finding({ finding }) {
-  const { text, host, folder, since, seen, command, details: consequences = [] } = finding;
+  const { text, host, folder, since, seen, command, cancel_command: cancel, waits_for: waits = [] } = finding;
+  const consequences = [...(finding.details ?? []), ...waits.map((wait) => `Waiting for ${wait}`)];
   const start = isProblem(finding) && (since || seen) && `Since ${fullTime(since ?? seen)}${since ? "" : " or earlier"}`;
   const details = [start, host && `Host ${host}`, folder && `Folder ${folder}`].filter(Boolean);
   return html`
@@ -29,7 +32,8 @@ function Finding({ finding }) {
       <${ServerMessage} text=${text} />
       ${consequences.length > 0 && html`<ul>${consequences.map((line) => html`<li><small>${line}</small></li>`)}</ul>`}
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
-      ${command && html`<div class="snippet"><pre class="code" tabindex="0">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
+      ${command && html`<${Command} text=${command} />`}
+      ${cancel && html`<details><summary>Cancel this change</summary><${Command} text=${cancel} /></details>`}
     </li>
   `;
 }

@@ -1,0 +1,67 @@
+"""Finds out what the conversion of a server's buckets, or the drain of one of its disks, is waiting for."""
+
+from collections.abc import Collection
+
+from api.core.operations.values import format_upload_id
+from api.operator.admin.action import Admin
+from cluster.errors import suppress_refused
+from cluster.local.change_waits import ChangeWait
+from metaraft.protocol.model import ErasureCoded
+from metaraft.protocol.queries.rewrites import ListRewrites
+from metaraft.protocol.queries.uploads import ListParts, ListStaleUploads
+
+UPLOADS_NAMED_MAX = 3
+
+_ANY_TIME_MS = 2**63 - 1
+
+
+async def find_conversion_wait(admin: Admin, buckets: Collection[str]) -> ChangeWait | None:
+    """Return what the conversion of the `buckets` is waiting for, or None if all their objects are converted."""
+    # A conversion adds to the queue of rewrites, so it must be checked before that queue.
+    if (space := await admin.read_space()).converting:
+        return ChangeWait("the objects to be converted")
+    queued = (await admin.meta.read(ListRewrites())).buckets
+    if not (names := sorted(queued.keys() & buckets)):
+        return None
+    if space.paused:
+        return ChangeWait(
+            "the restored cluster to be resumed, because it rewrites no objects while paused", ("resume",)
+        )
+    for name in names:
+        if reason := queued[name].obstacle or (queued[name].failed and queued[name].failure):
+            return ChangeWait(f"the rewrite of the bucket {name}, which is blocked: {reason!r}")
+    return ChangeWait("the objects to be rewritten")
+
+
+async def find_upload_wait(admin: Admin, drives: int) -> ChangeWait | None:
+    """Return the wait for the unfinished multipart uploads that need more than `drives` drives, or None.
+
+    The erasure-coded parts of an upload are rewritten only after its completion.
+    """
+    found: list[tuple[str, str, bytes]] = []
+    async for page in admin.meta.pages(ListStaleUploads(_ANY_TIME_MS)):
+        for upload in page.uploads:
+            if len(found) <= UPLOADS_NAMED_MAX and await _needs_more_drives(admin, *upload, drives):
+                found.append(upload)
+        if len(found) > UPLOADS_NAMED_MAX:
+            break
+    if not found:
+        return None
+    names = ", ".join(repr(f"{bucket}/{key}") for bucket, key, _ in found[:UPLOADS_NAMED_MAX])
+    names += " and others" * (len(found) > UPLOADS_NAMED_MAX)
+    bucket, key, upload_id = found[0]
+    return ChangeWait(
+        f"unfinished multipart uploads to be completed or aborted: {names}",
+        ("uploads", "remove", "--", bucket, key, format_upload_id(upload_id)),
+    )
+
+
+async def _needs_more_drives(admin: Admin, bucket: str, key: str, upload_id: bytes, drives: int) -> bool:
+    after = 0
+    with suppress_refused("NoSuchUpload", "NoSuchBucket"):
+        while parts := (await admin.meta.read(ListParts(bucket, key, upload_id, after))).parts:
+            schemes = {part.scheme for part in parts if not part.scheme.pool}
+            if any(isinstance(one, ErasureCoded) and one.disks > drives for one in schemes):
+                return True
+            after = parts[-1].number
+    return False
