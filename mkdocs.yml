@@ -43,6 +43,7 @@ nav:
       - python.md
   - One server:
       - server.md
+      - nas.md
       - drives.md
       - migration.md
   - Three hosts:

@@ -31,6 +31,9 @@ LAYOUT_FILE = "layout.json"
 CHANGES_FILE = "changes.json"
 """The file that records when each change of a server's drives began (`api.host.folders.change_times`)."""
 
+CHOICES_FILE = "choices.json"
+"""The file that records what a server's owner has asked of its layout (`cluster.planner.model.Choices`)."""
+
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
@@ -77,6 +80,7 @@ HOST_FILES = (
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile(CHANGES_FILE, is_set_aside=True),
+    HostFile(CHOICES_FILE, is_needed=True, in_setup=True),
     HostFile("settings.applied.toml"),
     # A recovery moves `cluster.toml` aside after all other files, because this file marks the folder as a cluster.
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),

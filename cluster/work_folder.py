@@ -87,11 +87,19 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ServerFolder(msgspec.Struct, frozen=True):
-    """A folder in which a server has members or disks. It is listed even if it is missing."""
+    """A folder in which a server has members or disks. It is listed even if it is missing.
+
+    `spins`, `file_system` and `device` are as in `cluster.planner.model.Drive`. `is_ssd` is also set for the metadata
+    drive that the owner has named.
+    """
 
     path: str
     nodes: tuple[str, ...]
     works: bool
+    spins: bool | None = None
+    file_system: str = ""
+    device: str = ""
+    is_ssd: bool = False
 
 
 def server_folders(base: str | Path) -> list[ServerFolder]:

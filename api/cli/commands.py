@@ -179,7 +179,7 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
         "host": _command_group(_HOST_HELP, _HOST),
         "join": LazyCommand(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
         "autojoin": LazyCommand(".hosts.join:autojoin", "Run a host that forms a cluster with others automatically."),
-        "disk": _command_group(_DISK_HELP, _DISK),
+        "disk": _command_group(_DISK_HELP, _DISK | {"layout": ".disks.layout:layout"}),
         "edge": _command_group(_EDGE_HELP, _EDGE),
         "class": LazyCommand(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
     },

@@ -15,13 +15,16 @@ from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import ACCESS_KEY, Credentials
 from cluster.local.api_processes import record_automatic_api_count
-from cluster.local.create import initialize_cluster
+from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, has_own_client_facing_ca, key_pin
 from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.server_layout import record_first_layout, settings_for_redundancy
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
+from cluster.planner.model import Plan
+from cluster.planner.weights import placement_weights
 from cluster.ports import (
     format_listen_address,
     is_loopback,
@@ -45,17 +48,34 @@ def create_cluster(spec: HostSpec) -> Config:
 
 
 def create_cluster_in_locked_folders(
-    spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any
+    spec: HostSpec, key: Credentials | None = None, plan: Plan | None = None, *, forks: bool = False, **fields: Any
 ) -> Config:
-    """Create a cluster in folders that the caller has already locked. `key` overrides the root key of `spec`.
+    """Create a cluster in folders that the caller has already locked. `key` overrides the root key of `spec`. A
+    server needs the `plan` of its layout.
 
     `cluster.local.create.initialize_cluster` documents the other arguments and the errors.
     """
     shape = replace(spec.shape(), root_key=key or read_root_key(spec.root_key_file))
+    if plan is not None:
+        shape, fields = options_for_plan(shape, plan), settings_for_redundancy(plan.after.default) | fields
     made = initialize_cluster(spec.folder, shape, forks=forks, **fields)
+    if plan is not None:
+        record_first_layout(made, plan)
     if not spec.is_server or len(spec.folders) > 1:
         record_automatic_api_count(made, None if spec.apis else shape.apis)
     return made
+
+
+def options_for_plan(shape: ClusterOptions, plan: Plan) -> ClusterOptions:
+    """Return the options of a new server, with the members and the weights of its plan."""
+    drives, weights = plan.after.drives, placement_weights(plan.after)
+    members = tuple(one.folder for one in drives for _ in range(one.members))
+    return replace(
+        shape,
+        members=len(members),
+        member_dir=members if len(drives) > 1 else (),
+        weights=tuple(weights[one.folder] for one in drives),
+    )
 
 
 def is_external_address(host: str) -> bool:

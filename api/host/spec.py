@@ -60,26 +60,19 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.layout == "server"
 
     def shape(self) -> ClusterOptions:
-        """Return the processes and addresses of a new cluster, without its root key.
+        """Return the processes and addresses of a new cluster, without its root key. For a server,
+        `api.host.first_start.options_for_plan` then sets the members.
 
         Raises Refused (BadAddress) if other hosts could not reach `address`.
         """
         if self.address is not None:
             require_reachable_name(self.address)
-        members, chunkds, disks, member_dir = (
-            ClusterOptions.members,
-            ClusterOptions.chunkds,
-            self.disks,
-            self.member_dir,
-        )
-        if self.is_server:
-            members, chunkds = 3 if len(self.folders) >= 3 else 1, len(self.folders)
+        disks = self.disks
         if len(self.folders) > 1:
             disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(self.folders, 1))
-            member_dir = tuple(map(str, self.folders))
         return ClusterOptions(
-            members=self.members or members,
-            chunkds=len(disks) or self.chunkds or (1 if self.address else chunkds),
+            members=self.members or ClusterOptions.members,
+            chunkds=len(disks) or self.chunkds or (1 if self.address or self.is_server else ClusterOptions.chunkds),
             apis=self.apis or (1 if self.is_server else default_api_process_count()),
             copies=self.copies,
             transport="tcp" if self.address else self.transport or ClusterOptions.transport,
@@ -90,7 +83,7 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             insecure_listen=self.insecure_listen,
             address=self.address or "",
             disks=disks,
-            member_dir=member_dir,
+            member_dir=self.member_dir,
             public=self.public,
             is_server=self.is_server,
         )

@@ -87,7 +87,8 @@ class ClusterOptions:
 
     `address` is this host's address, and is set if other hosts will join. `disks` lists the absolute folders of the
     chunk daemons, unless they are inside the cluster folder. The members' folders are spread over the absolute folders
-    in `member_dir`. `is_server` marks the cluster folder as belonging to `trilith server`.
+    in `member_dir`. `weights` has the disks' placement weights, which by default follow their sizes. `is_server`
+    marks the cluster folder as belonging to `trilith server`.
     """
 
     members: int = 3
@@ -106,6 +107,7 @@ class ClusterOptions:
     public: PublicAccess | None = None
     root_key: identity.Credentials | None = None
     is_server: bool = False
+    weights: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -305,6 +307,7 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
     loopback = shape.public.loopback if shape.public else ""
     listen = loopback if loopback and shape.listen == ClusterOptions.listen else shape.listen
     sizes = [file_system_size_bytes(directory / folder) for folder in shape.disks or chunkds]
+    weights = shape.weights or [placement_weight_for_size(size, [(FIRST_WEIGHT, sizes[0])]) for size in sizes]
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
@@ -327,7 +330,7 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
                 listen=listens[name],
                 directory=shape.disks[number - 1] if shape.disks else name,
                 zone=shape.address or name.replace("chunk-", "zone-"),
-                weight=placement_weight_for_size(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
+                weight=weights[number - 1],
             )
             for number, name in enumerate(chunkds, 1)
         ),

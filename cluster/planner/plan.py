@@ -191,9 +191,11 @@ def _option_for_new_server(server: Server, parity_min: int = 0) -> _Option:
 
 def _plan_without_loss(server: Server, kept: frozenset[str], which: _Conversion) -> Plan:
     current = _Option(server.default, _folders_with_objects(server), usable_bytes_of_server(server))
-    options = _options(server, server.drives, kept, server.default.parity)
+    if server.default.width > len(current.folders):  # such a default protects nothing that must be kept
+        current = current._replace(scheme=Redundancy(1, min(server.default.parity, _parity_max(len(current.folders)))))
+    options = _options(server, server.drives, kept, current.scheme.parity)
     options = _with_coding_first(server, [*_no_worse(options, current)])
-    same = [one for one in options if one.scheme.parity == server.default.parity]
+    same = [one for one in options if one.scheme.parity == current.scheme.parity]
     for plan in (
         *(_plan_with_option(server, one, which) for one in options),
         *(_plan_with_option(server, one, "necessary") for one in same),
@@ -201,7 +203,8 @@ def _plan_without_loss(server: Server, kept: frozenset[str], which: _Conversion)
         is_weakened = any(one.scheme.parity > plan.after.default.parity for one in plan.converted_buckets)
         if not is_weakened and not _why_impossible(plan):
             return plan
-    if not current.usable_bytes:  # the scheme needs more drives than the server has
+    current = current._replace(scheme=server.default)
+    if server.default.width > len(current.folders):
         current = current._replace(folders=frozenset(one.folder for one in server.drives if _may_get_objects(one)))
     return Plan(server, replace(_plan_with_option(server, current, "necessary").after, buckets=server.buckets))
 

@@ -25,7 +25,7 @@ type Load = tuple[int, float]
 
 def capacities(server: Server) -> dict[str, int]:
     """Return the bytes of fragments and copies that each folder can store when it is empty."""
-    found = {}
+    found: dict[str, int] = {}
     for group in _by_file_system(server.drives):
         size = max(one.size_bytes for one in group) - _reserve_bytes(server.limits, group[0])
         found |= {one.folder: max(0, size // len(group) - _METADATA_BASE_BYTES) for one in group}

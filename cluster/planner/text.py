@@ -61,7 +61,7 @@ def explain_unused_drives(server: Server) -> Iterator[str]:
             yield (
                 f"{one.folder} stores no objects, because a second copy would lower the usable space to "
                 f"{human_bytes(two_copies)}; to accept that, run `trilith settings set copies=2`, and then "
-                "`trilith disk layout --apply`"
+                "`trilith disk layout --improve`"
             )
         elif server.is_ssd(one):
             yield f"{one.folder} stores no objects, because this SSD would add little space"

@@ -9,6 +9,7 @@ and whose clock differs. Does no I/O.
 * If a majority exists without such a member, the member transfers its leadership. Once it is full, it gets no entries,
   and the other members do not retain their logs for it.
 * A leader that has a long backlog to apply also transfers its leadership, because it answers no client meanwhile.
+* A leader on an HDD transfers its leadership to a healthy member on an SSD, because reads use the leader's database.
 * The feature level may be raised to the highest level that all members support, and only while all of them report.
 """
 
@@ -95,6 +96,9 @@ class HealthReports:
         others = (membership.voters & reports.keys()) - behind - {self._slot}
         self._current = {slot: reports[slot] for slot in others if self.check_member_space(slot, reports[slot]) is None}
         self._successors = set(self._current) if own.is_behind else self._successors - behind
+        # Wait after an election, because the member on the SSD may have given up its leadership in order to leave.
+        if not (self._successors or own.is_on_ssd) and now >= self._followed_at + TRANSFER_INTERVAL_S:
+            self._successors = {slot for slot, report in self._current.items() if report.is_on_ssd}
 
     def _evaluate_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
         def verdict(lack: Callable[[int, MemberReport], Unavailable | None]) -> Unavailable | None:

@@ -35,6 +35,7 @@ from cluster.rpc.server import Channel, Peer, Reply, Request, ResponseBatcher, S
 from cluster.tasks import in_thread, move_on_after_unfrozen_time
 from cluster.tracing.spans import open_exporter, wrap_service_with_tracing
 from cluster.volumes import volume_of_folder
+from cluster.work_folder import server_folders
 from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
@@ -146,6 +147,9 @@ class Member:
         self._me = me
         self._limits: Limits = config.limits
         self._directory = config.path(node.directory)
+        self._is_on_ssd = any(
+            one.is_ssd and self._directory.is_relative_to(one.path) for one in server_folders(config.base)
+        )
         self._random = random
         self._since_ms = wall_ms()
         self._callers = PeerAuthorizer(config)
@@ -524,6 +528,7 @@ class Member:
                 and journal.estimate_bytes_after_index(store.applied) > BEHIND_BYTES
             ),
             is_copying=bool(self.copier.copies),
+            is_on_ssd=self._is_on_ssd,
         )
 
     @property

@@ -382,7 +382,7 @@ class ReadyLoop:
         if self._logic.apply_health_decisions(reports, trio.current_time()):
             _log.warning(
                 "handing_over",
-                reason="this member is low on space or lagging, so it transfers leadership to another member",
+                reason="this member is low on space, lagging or not on an SSD, so it transfers its leadership",
             )
             self._wake.wake()
 

@@ -197,7 +197,7 @@ def test_a_health_check_waits_for_a_slow_start():
     def prepare_slowly(*_given):
         time.sleep(10)
 
-    server_command._store_initial_drive_layout = prepare_slowly
+    server_command._record_start_options = prepare_slowly
     (site := Site()).begin()
     time.sleep(3)
     assert site.http("GET", "/minio/health/live", key=None).status == 200

@@ -34,11 +34,11 @@ def test_one_folder_grows_to_four_and_to_six_but_for_the_buckets_whose_owner_has
     grow(site, 4)
     site.run("bucket", "add", "later")
     assert schemes(site, "files", "scratch", "later") == ["2+2", 1, "2+2"]
-    assert (len(site.status()["members"]), "--coded" in advice(site)) == (3, False)
+    assert (len(site.status()["members"]), "disk layout" in advice(site)) == (3, False)
     grow(site, 6)
     site.run("bucket", "add", "last")
     assert schemes(site, "files", "last") == ["2+2", "4+2"]
-    assert "bucket set files --coded 4+2" in advice(site)
+    assert "disk layout --improve" in advice(site)
     with site.stopped():
         site.servers[0].drives[0].erase()
     site.wait_ok()

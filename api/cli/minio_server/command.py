@@ -8,13 +8,17 @@ from typing import Any
 import click
 
 from api.cli.local.host_options import apis_option, apply_option, copies_option
-from api.cli.output import print_message
+from api.cli.options import json_option, plan_option
+from api.cli.output import print_json, print_message
 from api.migration.minio.run_server import run_server
 from api.migration.minio.server.arguments import ServerArguments
 from cluster.linux import require_linux
 
 _IGNORED_FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
 """MinIO's flags that are silently ignored, also when they have a value such as `=true`."""
+
+_PLAN_FLAGS = frozenset({"--plan", "--dry-run", "-n"})
+"""With one of these flags, `--json` selects the format of the plan."""
 
 _UNUSED_OPTIONS = (
     *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
@@ -40,7 +44,7 @@ class ServerCommand(click.Command):
                 unused.append(f"--{name}")
                 if value is None:
                     next(words, None)
-            elif name not in _IGNORED_FLAGS:
+            elif name not in _IGNORED_FLAGS or (word == "--json" and not _PLAN_FLAGS.isdisjoint(args)):
                 kept += [f"--{name}" if len(name) > 1 else f"-{name}", *([] if value is None else [value])]
         if unused and not ctx.resilient_parsing:
             print_message(f"these options are not used: {', '.join(dict.fromkeys(unused))}")
@@ -66,23 +70,32 @@ class ServerCommand(click.Command):
 @click.option("--config", "file", metavar="FILE", help="MinIO's YAML file with the folders and these options.")
 @click.option("--config-dir", "-C", hidden=True)
 @click.option("--interface", hidden=True)
+@click.option(
+    "--metadata-drive",
+    metavar="FOLDER",
+    help="Treat this one of the folders as the only SSD, if the kernel reports the wrong kind of drive.",
+)
+@plan_option
+@json_option
 @apply_option
 @copies_option
 @apis_option
 # These flags select MinIO's log format, and are ignored. Trilith always logs JSON lines without secrets to files.
-@click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
-def server(**given: Any) -> None:
+@click.option("--quiet", "--anonymous", is_flag=True, hidden=True, expose_value=False)
+def server(as_json: bool, **given: Any) -> None:
     """Run a cluster as a replacement for MinIO, with MinIO's arguments and environment variables, until Ctrl-C.
 
     \b
     MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
     trilith server '/mnt/drive{1...4}' --console-address :9001
 
-    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands accept any of the folders
-    as --dir. At startup, the server lists each MINIO_ variable that it ignores.
+    Each FOLDER is one drive, so a single folder keeps one copy of each object. The server chooses the redundancy by the
+    drives' sizes, and puts metadata on an SSD. --plan prints that layout, and --json applies only to it. Other
+    commands accept any of the folders as --dir. At startup, the server lists each MINIO_ variable that it ignores.
 
     If the folders contain MinIO's data, the first start copies that data into FOLDER/.trilith, and clients get 503
     until the copy is done. MinIO's files are not changed.
     """
     require_linux()
-    run_server(ServerArguments(**given))
+    if (preview := run_server(ServerArguments(**given))) is not None:
+        print_json(preview) if as_json else click.echo("\n".join(preview.lines))

@@ -21,6 +21,7 @@ from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED_SETTINGS
 from cluster.local.redacted_settings import redact_settings
+from cluster.local.server_layout import record_changed_default
 from cluster.local.settings import change_settings, parse_shared_settings, setting_keys, setting_value
 
 _LISTED_KEYS_MAX = 3
@@ -139,6 +140,8 @@ def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) ->
         make_folder_writable_for_cluster(Path(config.home), Path(config.home, values["audit.directory"]))
     restarts = None if no_wait else RestartWaiter(config)
     sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()})
+    if config.is_server:
+        record_changed_default(wanted, values)
     if len(config.api) == 1 and not sharing.is_shared:
         print_message(
             "this host has only one API process, so clients get no response for a few seconds while it restarts"

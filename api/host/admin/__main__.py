@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from api.host.admin.layout import adapt_to_replaced_drive
 from api.host.admin.replace_disk import replace_disk
 from api.host.admin.replace_member import prepare_member, replace_member
 from api.host.admin.reshape import reshape_server
@@ -28,6 +29,7 @@ def main(folder: Path, task: Task) -> None:
             replace_member(config, task.name)
         else:
             replace_disk(config, task.name)
+            adapt_to_replaced_drive(load(folder / FILE_NAME), task.name)
         wait_until_host_files_saved(folder)
     except (TrilithError, OSError) as error:
         failure = error if isinstance(error, TrilithError) else Refused(type(error).__name__, str(error))

@@ -2,13 +2,11 @@
 
 Rules:
 
-* `reshape_server` compares the current state with the layout of a new server of the same size, so it resumes after any
-  interruption. The supervisor repeats it while `is_changing` is set in the layout. That flag is stored before anything
-  else changes.
-* Adding drives never lowers the protection of a bucket, and does not change a bucket that is already as well protected
-  as the new default.
-* A number of copies or fragments that the owner has chosen is kept. A drive that this number requires cannot be
-  removed.
+* `cluster.planner` decides the layout, and `api.host.admin.layout` stores it as the target of the change.
+* `reshape_server` compares the current state with that target, so it resumes after any interruption. The supervisor
+  repeats it while `is_changing` is set in the layout. That flag is stored before anything else changes.
+* A new disk has weight 0 until the plan gives it objects. A disk loses its weight only after the buckets that need it
+  are converted.
 * A drive that works is not removed while another drive is lost. Lost drives can be removed together.
 * A cancelled growth is a removal of the added folders. A removal can be cancelled until a disk has left the cluster.
 * A new member has caught up before an old member leaves.
@@ -17,7 +15,7 @@ Rules:
 """
 
 import shutil
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from copy import replace
 from functools import partial
 from itertools import count
@@ -30,13 +28,12 @@ from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
-    disk_bytes_per_byte,
     has_owner_chosen_scheme,
     parse_storage_scheme,
-    tolerated_disk_losses,
 )
 from api.core.data.space import disks_in_use
 from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
+from api.host.admin.layout import ensure_target, plan_without_nodes, record_new_drive
 from api.host.admin.reshape_waits import find_conversion_wait, find_upload_wait
 from api.host.admin.voters import add_member, remove_member
 from api.host.background import wait_until
@@ -58,27 +55,28 @@ from cluster.local.change_waits import ChangeWait, record_change_wait
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status_command
 from cluster.local.hosts import is_reachable_by_other_hosts
+from cluster.local.server_drives import disk_of_folder
 from cluster.local.server_layout import (
-    MEMBERS,
+    LayoutTarget,
     ServerLayout,
     change_layout,
     configured_redundancy_scheme,
-    default_redundancy_for_drives,
-    parity_fragments_of,
     read_layout,
-    settings_for_redundancy_scheme,
+    settings_for_redundancy,
 )
 from cluster.local.supervisor import RUN_NAME, request_node_removal, supervisor_pid, wait_until_host_files_saved
 from cluster.local.takeover import enclosing_minio_folder
-from cluster.text import human_bytes, plural
+from cluster.planner.model import MEMBERS, Redundancy
+from cluster.planner.text import describe_plan
+from cluster.text import plural
 from cluster.work_folder import ServerFolder, server_folders
 from metaraft.members.folders import lock_journal
 from metaraft.members.operator import MembershipClient
 from metaraft.members.resize import next_member_name
 from metaraft.protocol.addresses import config_with_membership
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import Scheme
-from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.raft.membership import SLOTS_MAX
 
 STEWARD_TIMEOUT_S = 120.0
 """How long one call of `reshape_server` waits for the steward. The supervisor does not replace any node during that
@@ -110,58 +108,74 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
         lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
     )
     wait_until_host_files_saved(Path(config.base))
+    weight = None if is_reachable_by_other_hosts(config) else 0
     for folder in new:
         record_change_wait(config.base, ChangeWait(f"the new disk in {enclosing_minio_folder(folder)} to start"))
-        add_server_folder(_reload_config(config), folder)
+        add_server_folder(_reload_config(config), folder, SILENT_OBSERVER, weight)
     _register_pending_disks(_reload_config(config), layout.leaving)
     # Once the configuration is stored, the supervisor includes the new folders in its list of the server's folders.
     wait_until_host_files_saved(Path(config.base))
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
-    if not is_reachable_by_other_hosts(config):
-        _adjust_member_count(config, staying, layout.leaving)
-        _update_default_scheme(_reload_config(config), len(staying))
+    if is_reachable_by_other_hosts(config):
+        target = None
+    else:
+        target = ensure_target(config, layout.previous_disks)
+        _adjust_member_count(config, staying, target)
+        _run_admin_action_quietly(config, partial(_set_weights, {n: one for n, one in target.weights.items() if one}))
+        _update_default_scheme(_reload_config(config), target)
     config = _reload_config(config)
 
+    def is_superseded(now: ServerLayout) -> bool:
+        """Return whether the operator has made another request, which the next call handles."""
+        is_replanned = target is not None and (
+            now.target != target or not target.is_allowed(_reload_config(config), now)
+        )
+        return now.leaving != layout.leaving or bool(now.cancel) or is_replanned
+
     def advance() -> bool:
-        if read_layout(config).leaving != layout.leaving:  # the next call handles the folder that is leaving too
+        if is_superseded(read_layout(config)):
             return True
-        wait = _advance_conversion_and_drain(config, len(staying), layout.leaving)
+        wait = _advance_conversion_and_drain(config, target, len(staying), layout.leaving)
         record_change_wait(config.base, wait or ChangeWait())
         return wait is None
 
+    def finish(now: ServerLayout) -> ServerLayout:
+        if is_superseded(now):
+            return now
+        return (
+            now.with_target_reached() if target else ServerLayout(len(staying), now.automatic[-1:], retired=now.retired)
+        )
+
     if wait_until(advance, STEWARD_TIMEOUT_S, pause_s=POLL_S):
-        change_layout(config, partial(_layout_after_reshape, config, len(staying), layout.leaving))
+        change_layout(config, finish)
 
 
-def upgrade_restored_buckets(config: Config) -> str:
-    """Upgrade the buckets to the default storage scheme (replicas or erasure coding) for the current drives, after a
-    smaller server's backup was restored.
+def convert_restored_buckets(config: Config) -> str:
+    """Give the buckets of a restored server the schemes that the plan for its drives has chosen.
 
-    The steward rewrites the objects afterwards. Returns a description of the default if it has changed, or else "".
+    The steward rewrites the objects afterwards. Returns a description of the default if any bucket gets it, or else "".
     """
-    layout, drives = read_layout(config), len(config.chunkd)
-    if not layout.has_automatic_redundancy(config) or layout.drives >= drives:
+    if (target := read_layout(config).target) is None:
         return ""
-    _update_default_scheme(config, drives)
-    config = _reload_config(config)
-    _run_admin_action_quietly(config, partial(_convert_buckets_to_default, read_layout(config), drives))
-    change_layout(config, partial(_layout_after_reshape, config, drives, ()))
-    return (
-        ""
-        if configured_redundancy_scheme(config) == layout.automatic[0]
-        else _describe_scheme(configured_redundancy_scheme(config))
-    )
+    _run_admin_action_quietly(config, partial(_convert_buckets, target))
+    change_layout(config, ServerLayout.with_target_reached)
+    return Redundancy.parse(target.default).describe() if target.replaced else ""
 
 
-def add_server_folder(config: Config, folder: Path, observer: ActionObserver = SILENT_OBSERVER) -> None:
-    """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused."""
+def add_server_folder(
+    config: Config, folder: Path, observer: ActionObserver = SILENT_OBSERVER, weight: int | None = None
+) -> None:
+    """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused. By
+    default, the weight follows the size of the drive."""
     adopt_old_cluster_disk(config, folder, observer, plan=False, discard_newer=False)
     taken = {node.name for node in config.nodes} | {
         disk.node for disk in _run_admin_action_quietly(config, Admin.read_space).disks
     }
     fresh = (name for number in count(1) if (name := f"chunk-{number}") not in taken)
     name = next((one.name for one in sorted(folder.glob("chunk-*/")) if not one.suffix), None) or next(fresh)
-    add_daemon(config, NewDiskOptions(name, str(folder / name)), observer)
+    if not (folder / name).exists():
+        record_new_drive(config, name, folder)
+    add_daemon(config, NewDiskOptions(name, str(folder / name), weight=weight), observer)
 
 
 def remove_server_folder(config: Config, folder: Path, observer: ActionObserver, request: DiskRemoval) -> None:
@@ -281,8 +295,8 @@ def check_folder_removal(
             if lost
             else "another folder is already being removed from the server; wait for that removal, or cancel it",
         )
-    shrink = partial(_describe_server_shrink, layout, len(staying), [*disks, *layout.leaving])
-    for line in _run_admin_action_quietly(config, shrink):
+    plan = plan_without_nodes(config, [*nodes, *layout.leaving])
+    for line in (plural(len(staying), "drive remains", "drives remain"), *describe_plan(plan).splitlines()):
         observer.result_line(line)
     if lost:
         observer.result_line(f"{lost} does not work either, and the removal may wait until it is replaced or removed")
@@ -328,50 +342,6 @@ def _begin_folder_removal(config: Config, folder: ServerFolder, observer: Action
     wait_until_host_files_saved(Path(config.base))
     for lost in (one for one in removals if request.lose_chunks and not one.serves):
         change_disk(config, lost.name, request)
-
-
-async def _describe_server_shrink(
-    layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin
-) -> list[str]:
-    """Return lines that describe how the server changes when it shrinks to `drives` drives.
-
-    Raises Refused (CannotDrain) if its objects do not fit on the remaining drives.
-    """
-    config = admin.config
-    default, changed, needed = _default_scheme_for_drives(config, layout, drives), 0, 0.0
-    if default != "auto" and parse_storage_scheme(default).disks > drives:
-        raise Refused(
-            "CannotDrain",
-            f"new buckets are configured to use {_describe_scheme(default)}, "
-            "which needs more drives than would remain; lower `copies` or `coded` first",
-        )
-    for scheme, names in (await buckets_by_scheme(admin.meta)).items():
-        for name in names:
-            found, after = await admin.meta.read(GetBucket(name)), scheme
-            if scheme.disks > drives:
-                changed, after = (
-                    changed + 1,
-                    parse_storage_scheme(default_redundancy_for_drives(drives) if default == "auto" else default),
-                )
-                if await has_owner_chosen_scheme(admin.meta, name) or not layout.has_automatic_redundancy(config):
-                    advice = f"Give it fewer copies or fragments first: `trilith bucket set {name}`"
-                    raise Refused("CannotDrain", f"the bucket {name} is set to need {scheme.disks} drives. {advice}")
-                if found.bucket.lock is not None and after.disks == 1:
-                    raise Refused("CannotDrain", f"the bucket {name} has object lock, so it needs two drives")
-            needed += found.usage.bytes * (
-                disk_bytes_per_byte(after) - disk_bytes_per_byte(scheme) * drives / (drives + 1)
-            )
-    statuses = [one.status for one in admin.nodes.status() if one.status and one.name not in leaving]
-    if needed > (free := sum(max(0, one.bytes_free - config.limits.disk_reserve_bytes) for one in statuses)):
-        has = f"the other drives have {human_bytes(free)} free"
-        raise Refused("CannotDrain", f"{has}, and need about {human_bytes(int(needed))}; add a drive first")
-    lines = [f"{plural(drives, 'drive remains', 'drives remain')}, and about {human_bytes(int(needed))} move there"]
-    lines += [f"{plural(changed, 'bucket changes', 'buckets change')} to {_describe_scheme(default)}"] * bool(changed)
-    return lines + ["the server then does not keep serving when a drive is lost"] * (drives < MEMBERS)
-
-
-def _describe_scheme(default: str) -> str:
-    return f"erasure coding {default}" if "+" in default else plural(int(default), "copy", "copies")
 
 
 def _remaining_folders(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
@@ -423,31 +393,31 @@ def _reverse_removal(config: Config) -> None:
 # ---- members
 
 
-def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
-    """Add or remove metadata members so that three of the server's folders have one member each. A server with fewer
-    than three folders has a single member.
+def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], target: LayoutTarget) -> None:
+    """Add and remove metadata members until each folder has the number in the target.
 
-    The number of members decreases only when a folder is being removed.
+    Raises Unavailable (TooFewDisks) if a folder that needs a member has failed. The next call then makes a new plan.
     """
     membership = run_with_members(config, MembershipClient.wait_for_leader).in_force
     slots = {node.name: node.slot for node in config_with_membership(config, membership).member}
     current = [name for name, slot in slots.items() if slot in membership.assignments]
-    kept, free = list[str](), list[tuple[Path, str]]()
-    for one in sorted(staying, key=lambda one: not one.works):
+    kept, missing = list[str](), list[tuple[ServerFolder, str]]()
+    for one in staying:
         begun = [plan_file.stem for plan_file in Path(one.path).glob(f"meta-*{PLAN_SUFFIX}")] if one.works else []
-        own = [name for name in current if name in one.nodes]
-        if established := [name for name in own if name not in begun or slots[name] in membership.quorum_slots]:
-            kept.append(established[0])
-        elif one.works:
-            free.append((Path(one.path), next((name for name in begun if name in current), "")))
-    wanted = MEMBERS if len(staying) >= MEMBERS else 1
-    for folder, name in sorted(free, key=lambda pair: not pair[1])[: max(0, wanted - len(kept))]:
-        kept.append(_add_member(_reload_config(config), folder, name))
-    if len(kept) < wanted:
-        raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
-    # If there are more than `MEMBERS` + 1 metadata members, the operator added some manually, so keep them all.
-    if leaving or len(current) <= MEMBERS + 1:
-        _remove_members(config, kept[:wanted] if leaving or wanted > 1 else current, staying)
+        joining = [name for name in begun if name in current and slots[name] not in membership.quorum_slots]
+        wanted = target.members[disk_of_folder(config, one)]
+        kept += (established := [name for name in current if name in one.nodes and name not in joining][:wanted])
+        missing += [(one, name) for name in (*joining, *[""] * wanted)[: wanted - len(established)]]
+    for one, name in sorted(missing, key=lambda pair: not pair[1]):
+        if not one.works:
+            change_layout(config, lambda old: replace(old, target=None, undo=None))
+            raise Unavailable("TooFewDisks", f"{_folder_names([one])} does not work, so it cannot get a member")
+        if not name and len(current) >= SLOTS_MAX:
+            current.remove(next(other for other in current if other not in kept))
+            _remove_members(config, current, staying)
+        kept.append(added := _add_member(_reload_config(config), Path(one.path), name))
+        current += [added] * (not name)
+    _remove_members(config, kept, staying)
 
 
 def _add_member(config: Config, folder: Path, name: str) -> str:
@@ -493,40 +463,36 @@ def _delete_folder_when_unused(folder: Path) -> None:
 # ---- buckets and chunks
 
 
-def _default_scheme_for_drives(config: Config, layout: ServerLayout, drives: int) -> str:
-    default = configured_redundancy_scheme(config)
-    return (
-        default_redundancy_for_drives(drives, parity_fragments_of(default))
-        if layout.has_automatic_redundancy(config)
-        else default
-    )
+async def _set_weights(weights: Mapping[str, int], admin: Admin) -> None:
+    for disk in disks_in_use(await admin.read_space()):
+        if weights.get(disk.node, disk.weight) != disk.weight:
+            await admin.meta.commit(ChangeDisk(disk.disk_id, weight=weights[disk.node]))
 
 
-def _update_default_scheme(config: Config, drives: int) -> None:
-    """Set the default storage scheme (replicas or erasure coding) of new buckets to suit the number of drives, and wait
-    until all API processes use it."""
-    layout = read_layout(config)
-    if (default := _default_scheme_for_drives(config, layout, drives)) != configured_redundancy_scheme(config):
-        record_change_wait(config.base, ChangeWait(f"the processes to restart with {_describe_scheme(default)}"))
-        change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
-        wait_until_host_files_saved(Path(config.base))
+def _update_default_scheme(config: Config, target: LayoutTarget) -> None:
+    """Set the target's scheme for new buckets, unless the owner has chosen one, and wait until all API processes use
+    it."""
+    default = Redundancy.parse(target.default)
+    if read_layout(config).has_automatic_redundancy(config) and target.default != configured_redundancy_scheme(config):
+        record_change_wait(config.base, ChangeWait(f"the processes to restart with {default.describe()}"))
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
-        sharing.publish(
-            {
-                SETTING_PREFIX + key: msgspec.json.encode(one)
-                for key, one in settings_for_redundancy_scheme(default).items()
-            }
-        )
+        settings = settings_for_redundancy(default)
+        sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(one) for key, one in settings.items()})
         wait_until_host_files_saved(Path(config.base))
         sharing.finish(restarts)
 
 
-def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collection[str]) -> ChangeWait | None:
+def _advance_conversion_and_drain(
+    config: Config, target: LayoutTarget | None, drives: int, leaving: Collection[str]
+) -> ChangeWait | None:
     """Do the next step in converting the buckets and draining the `leaving` disks. Returns what the change is waiting
     for, or None if everything is done."""
-    layout, wait = read_layout(config), None
-    if layout.has_automatic_redundancy(config) and not is_reachable_by_other_hosts(config):
-        wait = _run_admin_action_quietly(config, partial(_convert_buckets_to_default, layout, drives))
+    wait = None
+    if target is not None:
+        drives = sum(map(bool, target.weights.values()))
+        wait = _run_admin_action_quietly(config, partial(_convert_buckets, target))
+        if wait is None:
+            _run_admin_action_quietly(config, partial(_set_weights, target.weights))
     names = [node.name for node in _reload_config(config).chunkd if node.name in leaving]
     plans = [_run_admin_action_quietly(config, partial(plan_removal, name=name)) for name in names]
     # All disks drain together, so that no chunk moves from one leaving disk to another.
@@ -540,25 +506,12 @@ def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collecti
     return uploads or ChangeWait(f"{chunks} to move to the other drives")
 
 
-async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> ChangeWait | None:
-    """Switch the buckets that need it to the default storage scheme (replicas or erasure coding). Returns what their
-    conversion is waiting for, or None if all their objects have been converted."""
-    default, previous = (
-        parse_storage_scheme(configured_redundancy_scheme(admin.config)),
-        {*map(parse_storage_scheme, layout.automatic)},
-    )
-
-    def needs_default(scheme: Scheme) -> bool:
-        is_weaker = scheme in previous and tolerated_disk_losses(scheme) < tolerated_disk_losses(default)
-        # The first of the automatic schemes is from before the change that was cancelled.
-        is_cancelled = (
-            layout.is_reverting and scheme != default and scheme in map(parse_storage_scheme, layout.automatic[1:])
-        )
-        return is_weaker or is_cancelled or (bool(layout.leaving) and scheme.disks > drives)
-
-    buckets = await buckets_by_scheme(admin.meta)
+async def _convert_buckets(target: LayoutTarget, admin: Admin) -> ChangeWait | None:
+    """Switch the buckets whose scheme the target replaces to its default. Returns what their conversion is waiting for,
+    or None if all their objects have been converted."""
+    default, buckets = parse_storage_scheme(target.default), await buckets_by_scheme(admin.meta)
     fitted = [*buckets.get(default, ())]
-    for name in (name for scheme in filter(needs_default, buckets) for name in buckets[scheme]):
+    for name in (name for scheme in target.replaced for name in buckets.get(parse_storage_scheme(scheme), ())):
         if not await has_owner_chosen_scheme(admin.meta, name):
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
@@ -576,16 +529,6 @@ def _drain_disk_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool
         change_disk(config, planned.name, DiskDrain(force=True))
         return False
     return planned.risk is None
-
-
-def _layout_after_reshape(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
-    if layout.leaving != handled or layout.cancel:  # the operator has made another request in the meantime
-        return layout
-    return ServerLayout(
-        drives,
-        (configured_redundancy_scheme(config),) * layout.has_automatic_redundancy(config),
-        retired=layout.retired,
-    )
 
 
 def _reload_config(config: Config) -> Config:

@@ -12,18 +12,18 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from api.client.terminal import progress_meter
-from api.core.data.coding.bucket_schemes import disk_bytes_per_byte, parse_storage_scheme
-from api.host.admin.reshape import upgrade_restored_buckets
+from api.core.data.coding.bucket_schemes import parse_storage_scheme
+from api.host.admin.reshape import convert_restored_buckets
 from api.host.background import start_supervisor_detached, stop_cluster, wait_until
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
-from api.host.backup.metadata_rows import bucket_erasure_codings, open_backup_rows
+from api.host.backup.metadata_rows import bucket_erasure_codings, bucket_usages, open_backup_rows
 from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch_folders
 from api.host.backup.verify import verify_run_content
 from api.host.backup.verify_metadata import (
@@ -36,6 +36,7 @@ from api.host.backup.verify_metadata import (
     require_decryptable_named_keys,
     verify_backup,
 )
+from api.host.first_start import options_for_plan
 from api.host.foreground import READY_TIMEOUT_S
 from api.host.recovery.steps import adopt_disk
 from api.host.session import run_with_admin
@@ -46,8 +47,9 @@ from chunkd.adopt import AdoptedDisk, describe_disk
 from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, load
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
-from cluster.host_files import COPY_FILE
+from cluster.host_files import CHOICES_FILE, COPY_FILE
 from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.limits import Limits
 from cluster.local.api_processes import record_automatic_api_count
 from cluster.local.create import ClusterOptions, RestoreSource, initialize_cluster, require_utf8_path
 from cluster.local.endpoints import ENDPOINTS_FILE
@@ -60,11 +62,13 @@ from cluster.local.restored import (
     restored_backup_run,
     unfinished_restore_source,
 )
+from cluster.local.server_drives import measure_new_drive
 from cluster.local.server_layout import (
-    change_layout,
-    default_redundancy_for_drives,
-    infer_server_layout,
-    parity_fragments_of,
+    decode_choices,
+    default_redundancy,
+    inferred_choices,
+    record_first_layout,
+    settings_for_redundancy,
 )
 from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.local.setup import decode_host_config_backup
@@ -72,6 +76,8 @@ from cluster.local.sudo import require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, load_supervisor_config
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import log_only_errors
+from cluster.planner.model import Plan, Server
+from cluster.planner.plan import SMALL_RESERVE, plan_restore
 from cluster.text import human_bytes
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
 from metaraft.backup.backup_file import read_packed_host_settings
@@ -80,8 +86,8 @@ from metaraft.backup.backup_file import read_packed_host_settings
 class RestoredContent(NamedTuple):
     """The result of restoring the object data of a full backup, with the report of the check that followed.
 
-    `is_complete` is true if every object has its content. `default` describes the protection to which a server's
-    buckets are upgraded because the server has more drives than before. It is empty if they are not upgraded.
+    `is_complete` is true if every object has its content. `default` describes the scheme to which a server's
+    buckets are converted because its drives differ from the old ones. It is empty if no bucket is converted.
     """
 
     run: str
@@ -194,20 +200,13 @@ class FullRestore:
                 if key_file is not None and own_file.exists() and read_cluster_keys(own_file) == destination.own_keys:
                     # Adds the older cluster keys that this backup run needs.
                     write_cluster_keys(own_file, read_cluster_keys(key_file))
-                record_restore_source(self.folder, destination.name)
                 facts = RestoreRecord(msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True), (), run.name)
-                origin = RestoreSource(
-                    file,
-                    facts,
-                    key_file,
-                    self.credentials_file,
-                    decode_host_config_backup(read_packed_host_settings(file)),
+                setup = decode_host_config_backup(read_packed_host_settings(file))
+                plan = self._plan_layout(
+                    origin := RestoreSource(file, facts, key_file, self.credentials_file, setup), run
                 )
-                made = initialize_cluster(self.folder, self._options_with_enough_disks(origin), origin)
-                if self.shape.is_server and len(made.chunkd) > 1:
-                    record_automatic_api_count(made, len(made.api))
-                if origin.setup is not None and origin.setup.is_server and not self.shape.address:
-                    self._record_previous_drive_count(made, len(origin.setup.config.chunkd), run)
+                record_restore_source(self.folder, destination.name)
+                self._initialize_cluster(origin, plan)
         print_lost_access_keys([key for key in found.access_keys if not key.opens])
         self.observer.notice(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {format_run_time(run)}")
 
@@ -220,18 +219,43 @@ class FullRestore:
             codings.append(parse_storage_scheme(origin.setup.config.coded))
         return replace(self.shape, chunkds=max([self.shape.chunkds, *(one.disks for one in codings)]))
 
-    def _record_previous_drive_count(self, made: Config, previous_drives: int, run: RunManifest) -> None:
-        """Record the backed-up server's smaller drive count, so that `restore_content` upgrades the buckets to the
-        protection of more drives.
+    def _plan_layout(self, origin: RestoreSource, run: RunManifest) -> Plan | None:
+        """Plan the layout on the given drives. Returns None unless the new cluster is a server, or gets the backup of a
+        server on `--disk` folders. Raises Refused (NoRoom) if the objects cannot fit."""
+        shape, setup = self.shape, origin.setup
+        if shape.is_server:
+            drives = [measure_new_drive(Path(one).parent) for one in shape.disks] or [measure_new_drive(self.folder)]
+        elif setup is not None and setup.is_server and shape.disks and not shape.address:
+            drives = [replace(measure_new_drive(Path(one)), spins=None, has_objects=True) for one in shape.disks]
+        else:
+            return None
+        with open_backup_rows(origin.snapshot) as rows:
+            buckets = [*bucket_usages(rows)]
+        # Objects may share chunks, or be compressed.
+        share = min(1.0, run.content_bytes / max(1, sum(one.bytes for one in buckets)))
+        old = Server((), buckets=tuple(one._replace(bytes=int(one.bytes * share)) for one in buckets))
+        if setup is not None:
+            config, count = setup.config, len(setup.config.chunkd)
+            choices = decode_choices(origin.secrets.files.get(CHOICES_FILE, b"")) or inferred_choices(config, count)
+            old = replace(old, choices=choices, default=default_redundancy(config, count))
+        return plan_restore(old, drives)
 
-        Does nothing unless there are more drives than before, with enough free space for the rewrite.
-        """
-        drives = len(self.shape.disks)
-        if drives > previous_drives:
-            default = parse_storage_scheme(default_redundancy_for_drives(drives, parity_fragments_of(made.coded)))
-            # While objects are rewritten to a new storage scheme, their old chunks still need disk space too.
-            if self._free_bytes() > (1 + disk_bytes_per_byte(default)) * run.content_bytes:
-                change_layout(made, lambda _: infer_server_layout(made, previous_drives))
+    def _initialize_cluster(self, origin: RestoreSource, plan: Plan | None) -> None:
+        if plan is None:
+            initialize_cluster(self.folder, self._options_with_enough_disks(origin), origin)
+            return
+        shape, fields = options_for_plan(self.shape, plan), dict[str, Any](settings_for_redundancy(plan.after.default))
+        if not shape.is_server:
+            shape = replace(self.shape, weights=shape.weights)
+        elif plan.after.limits == SMALL_RESERVE:
+            reserve = {name: getattr(SMALL_RESERVE, name) for name in ("free_bytes_min", "free_percent_min")}
+            fields["limits"] = msgspec.structs.replace(
+                origin.setup.config.limits if origin.setup else Limits(), **reserve
+            )
+        made = initialize_cluster(self.folder, shape, origin, **fields)
+        if shape.is_server and len(made.chunkd) > 1:
+            record_automatic_api_count(made, len(made.api))
+        record_first_layout(made, plan, is_finished=False)
 
     def _free_bytes(self) -> int:
         folders = [_nearest_existing_folder(Path(disk)) for disk in self.shape.disks or (self.folder,)]
@@ -267,7 +291,7 @@ class FullRestore:
         is_complete = not (report.objects_missing or (report.missing and report.untraced))
         default = ""
         if is_complete or self.lose_chunks:
-            default = upgrade_restored_buckets(config)
+            default = convert_restored_buckets(config)
             record_restore_source(Path(config.base), "")
         return RestoredContent(run, filled, report, is_complete, default)
 

@@ -6,16 +6,19 @@ from contextlib import contextmanager
 from itertools import groupby, islice
 from pathlib import Path
 
+from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING, redundancy_of_scheme
 from api.host.backup.destination import LostContent, LostObject
 from api.host.backup.streams import SortedLookup, SortedRecords
 from api.operator.admin.check.trace import listed_version_id
 from chunkd.protocol.chunk_format import ID_BYTES
+from cluster.planner.model import BucketUsage
 from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import ChunkReferences, FindChunks, ListedChunk
 from metaraft.query.chunks import all_chunk_references, find_chunks
+from metaraft.query.frequent import bucket_usage
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_stripe, rows_with_prefix, schemes_with_chunk_rows
-from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
+from metaraft.rows.schema import Kind, Reader, bucket_setting_key, parse_scheme, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
 LISTED_OBJECTS_MAX = 1000
@@ -62,6 +65,15 @@ def bucket_erasure_codings(rows: Reader) -> set[Scheme]:
     """Return the erasure codings that the buckets use."""
     buckets = (decode_bucket(row) for _, row in rows_with_prefix(rows, space_key(DEFAULT_SPACE, Kind.BUCKET)))
     return {bucket.scheme for bucket in buckets if isinstance(bucket.scheme, ErasureCoded)}
+
+
+def bucket_usages(rows: Reader) -> Iterator[BucketUsage]:
+    """Yield the scheme and the usage of each bucket, for the planner of a server's layout."""
+    for _, row in rows_with_prefix(rows, space_key(DEFAULT_SPACE, Kind.BUCKET)):
+        usage = bucket_usage(rows, bucket := decode_bucket(row))
+        chosen = rows.get(bucket_setting_key(bucket.space, bucket.bucket_id, SCHEME_CHOSEN_SETTING))
+        scheme = redundancy_of_scheme(bucket.scheme)
+        yield BucketUsage(bucket.name, scheme, usage.bytes, usage.objects, chosen is not None, bucket.lock is not None)
 
 
 def find_chunk_rows(rows: Reader, chunk_id: bytes) -> list[ListedChunk]:

@@ -38,7 +38,14 @@ from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_single_malloc_arena, write_pid
-from cluster.volumes import depth_in_file_system, has_file_system_aborted, is_mount_point, is_on_spinning_drive
+from cluster.volumes import (
+    Volume,
+    depth_in_file_system,
+    has_file_system_aborted,
+    is_mount_point,
+    is_on_spinning_drive,
+    volume_of_folder,
+)
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
 
 CANCELLED_FILE = "cancelled"
@@ -150,6 +157,7 @@ class HostFolder:
         self.has_changed = True
         """Whether the last call of `check_for_changes` detected a change, so that the folder must be scanned again."""
         self.rotates: bool | None = None
+        self.volume = Volume()
         self.is_detached = False
         """Whether the host has released the folder and does not lock it, so that its drive can be unmounted."""
         self._version: object = None
@@ -224,9 +232,17 @@ class HostFolder:
             self._version = None
             self.release()  # close all files, so that the drive can be unmounted
             raise
+        self._accept_scan(scan)
+
+    def scan_without_lock(self) -> None:
+        """Scan the folder, without locking or changing it."""
+        self._accept_scan(_scan_folder(self.path))
+
+    def _accept_scan(self, scan: FolderScan) -> None:
         if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
             self.known_files = self.writing.error = None
-            self.rotates = is_on_spinning_drive(self.path)
+            existing = _folder_to_scan(self.path)
+            self.rotates, self.volume = is_on_spinning_drive(existing), volume_of_folder(existing)
         if (scan.files.keys(), scan.nodes) != (self._scan.files.keys(), self._scan.nodes):
             self._watched.close()  # the next scan of the folder starts watching the new set of files
         self._scan = scan

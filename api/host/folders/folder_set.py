@@ -43,14 +43,15 @@ from api.host.folders.work import open_work_folder, set_link, set_work_folder_li
 from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import LAYOUT_FILE
+from cluster.host_files import CHOICES_FILE, LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
-from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
+from cluster.local.server_layout import ServerLayout, current_choices, decode_choices, decode_layout
 from cluster.local.supervisor import hold_supervisor_pid_file
 from cluster.local.takeover import enclosing_minio_folder
+from cluster.planner.model import Choices
 from cluster.work_folder import (
     DRIVES_FILE,
     HOME_LINK,
@@ -103,6 +104,23 @@ class FolderSet(ExitStack):
         return decode_layout(self._copy.files.get(LAYOUT_FILE, b""))
 
     @property
+    def choices(self) -> Choices:
+        recorded = decode_choices(self._copy.files.get(CHOICES_FILE, b""))
+        return current_choices(self.config, self.layout, recorded or Choices())
+
+    @property
+    def server_folders(self) -> list[ServerFolder]:
+        """The folders in which the server has nodes, including folders that are missing."""
+        given, named, listed = {str(one.path): one for one in self.folders}, self.choices.metadata_drive, []
+        for path, nodes in self._nodes_by_folder.items():
+            one = given.get(path) or HostFolder(Path(path))
+            works = one in self.used_folders and not one.problem
+            is_ssd = path == named if named in given else one.rotates is False
+            volume = one.volume
+            listed.append(ServerFolder(path, nodes, works, one.rotates, volume.file_system, volume.drive, is_ssd))
+        return listed
+
+    @property
     def drive_count(self) -> int:
         """The number of folders in which the server has a disk, including folders that are missing."""
         locations = self._placement.locations
@@ -138,12 +156,11 @@ class FolderSet(ExitStack):
 
     @property
     def needs_layout_change(self) -> bool:
-        """Whether the server must add or remove a drive, or has fewer members than a new server of its size would
-        have."""
+        """Whether the server must add or remove a drive, or has fewer members than its layout needs."""
         layout, config = self.layout, self.config
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
-        lacks_members = len(config.member) < MEMBERS <= self.drive_count and not is_reachable_by_other_hosts(config)
+        lacks_members = len(config.member) < layout.members_min and not is_reachable_by_other_hosts(config)
         return layout.is_changing or bool(self.new_folders) or self.drive_count > layout.drives or lacks_members
 
     @property
@@ -196,6 +213,20 @@ class FolderSet(ExitStack):
         if not is_work_folder(self.base):
             self.enter_context(hold_supervisor_pid_file(self.base / RUN_NAME))
         self.refresh(new_generation=True)
+
+    def inspect(self) -> bool:
+        """Find the host's nodes in the folders like `open`, but without locking or changing anything. Returns whether
+        the folders contain a cluster."""
+        self._read_all_folders(HostFolder.scan_without_lock, SPIN_UP_TIMEOUT_S)
+        if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
+            self._require_no_hidden_cluster()
+            return False
+        self._choose_current_host_files()
+        for one in self._cluster_folders():
+            self._accept_file_changes(one, is_start=True)
+        self._locate_nodes()
+        self._validate_node_locations()
+        return True
 
     def can_run_without_work_folder(self) -> bool:
         """Return whether the host can run directly from its only folder, without a temporary work folder.
@@ -391,12 +422,15 @@ class FolderSet(ExitStack):
             if not one.hangs and (is_new or one.scan.config):
                 require_write_permission(one.path)
 
-    def _create_cluster(self, create: Callable[[], object]) -> None:
+    def _require_no_hidden_cluster(self) -> None:
         for one in self.folders:  # a folder that does not respond may contain a cluster
             if one.reading.hangs:
                 raise Unavailable("DriveHangs", f"{one.path} hangs, and no other folder has a cluster")
             if one.reading.error and not isinstance(one.reading.error, FileNotFoundError):
                 raise one.reading.error
+
+    def _create_cluster(self, create: Callable[[], object]) -> None:
+        self._require_no_hidden_cluster()
         first = self.folders[0]
         first.path.mkdir(parents=True, exist_ok=True)
         first.lock_for_writing()
@@ -644,9 +678,7 @@ class FolderSet(ExitStack):
             )
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
-            working = {str(one.path) for one in self.used_folders if not one.problem}
-            listed = [ServerFolder(path, nodes, path in working) for path, nodes in self._nodes_by_folder.items()]
-            if listed != server_folders(self.base):
+            if (listed := self.server_folders) != server_folders(self.base):
                 write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
             ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
             paths = {path for one in ours for path in (one.path, enclosing_minio_folder(one.path))}

@@ -27,6 +27,7 @@ from api.client.terminal import print_message
 from api.host.folders.change_times import ChangeTimes
 from api.host.folders.folder import HostFolder
 from api.host.folders.folder_set import FolderSet
+from api.host.folders.layout_report import print_layout
 from api.runtime.workers.tasks import ReplaceNode, Reshape, Task, run_task_in_subprocess
 from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
@@ -277,9 +278,12 @@ class FolderMonitor:
             cancel = ("disk", "remove", str(leaving[0]), "--cancel")
         elif layout.is_reverting and drives <= layout.previous_drives:
             text = f"the server is returning to {plural(drives, 'drive')} after a cancelled change"
+        elif drives <= layout.previous_drives:
+            text = "the server is changing its layout"
+            cancel = ("disk", "layout", "--cancel") if layout.undo else ()
         else:
             text = f"the server is growing to {plural(drives, 'drive')}"
-            cancel = ("disk", "add", "--cancel") if drives > layout.previous_drives else ()
+            cancel = ("disk", "add", "--cancel")
         if self._reshape_error:
             return FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}", cancel=cancel)
         new = {name for one in self._added_folders if not one.problem for name in self._node_names_in_folder(one)}
@@ -428,6 +432,9 @@ class FolderMonitor:
             self._reshape_error = str(error) if self._failures[_RESHAPE_KEY] > 1 else ""
         else:
             self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
+            await trio.to_thread.run_sync(
+                print_layout, self._folders, self._config, self._supervisor.endpoints, abandon_on_cancel=True
+            )
         self._supervisor.changed.set()
 
     def _nodes_to_check(self) -> list[SupervisedNode]:

@@ -1,7 +1,7 @@
 """Runs `trilith server`: translates the arguments and environment variables of `minio server`, and then runs the host.
 
-Each folder contains one disk, the configuration and the keys. In a new cluster, the first three folders each get a
-metadata member. A folder that is added at a later start is taken into use while the server runs
+Each folder contains one disk, the configuration and the keys. `cluster.planner` decides which folders store objects
+and metadata. A folder that is added at a later start is taken into use while the server runs
 (`api.host.admin.reshape`).
 """
 
@@ -13,12 +13,13 @@ from contextlib import closing, suppress
 from copy import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from api.client.endpoint import cluster_directory
 from api.client.terminal import print_message
 from api.host.first_start import create_cluster_in_locked_folders, validate_root_key
 from api.host.folders.folder_set import FolderSet
+from api.host.folders.layout_report import print_layout
 from api.host.foreground import StartupStep
 from api.host.run import open_folders, run_host
 from api.host.spec import HostSpec
@@ -29,6 +30,7 @@ from api.migration.minio.server.folders import (
     any_folder_has_cluster,
     cluster_folders,
     expand_folder_arguments,
+    find_metadata_folder,
     find_subfolders_not_made_by_cluster,
     needs_minio_takeover,
     switch_to_folder_owner,
@@ -57,10 +59,22 @@ from cluster.installed import reexec_process
 from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
-from cluster.local.server_layout import change_layout, default_redundancy_for_drives, infer_server_layout
+from cluster.local.server_drives import measure_new_drive
+from cluster.local.server_layout import (
+    change_layout,
+    current_choices,
+    inferred_choices,
+    read_recorded_choices,
+    record_choices,
+)
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, refuse_minio_data
+from cluster.planner.model import Choices
+from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
+
+if TYPE_CHECKING:
+    from api.host.admin.preview import LayoutPreview
 
 _DEFAULT_CONFIG = Config(format=1, cluster_id="")
 _BITNAMI_DIR = Path("/bitnami/minio")
@@ -68,8 +82,9 @@ _BITNAMI_DIR = Path("/bitnami/minio")
 volume at this path or at its subfolder `data`."""
 
 
-def run_server(arguments: ServerArguments) -> None:
-    """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first.
+def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
+    """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first. With
+    `plan`, only return the layout that the server would have.
 
     Raises Refused, before anything is written, if an argument or a variable cannot be applied.
     """
@@ -94,13 +109,11 @@ def run_server(arguments: ServerArguments) -> None:
     spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
     for_takeover = _resolve_secret_variables(variables, key) if needs_minio_takeover(given, paths) else None
     refuse_unsupported_protections(variables)
+    choices = Choices(str(spec.copies or ""), parity, find_metadata_folder(arguments.metadata_drive, paths))
     switch_to_folder_owner(paths)
-    create = partial(
-        _create_cluster,
-        spec,
-        key or settings.WELL_KNOWN_KEY,
-        **_initial_erasure_coding_setting(parity, len(paths), spec.copies),
-    )
+    if arguments.plan:
+        return _preview_layout(paths, choices, is_takeover=for_takeover is not None)
+    create = partial(_create_cluster, spec, key or settings.WELL_KNOWN_KEY, choices)
     if for_takeover is not None:
         _take_over_minio_data(spec, given, for_takeover, certificate, create)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
@@ -109,8 +122,9 @@ def run_server(arguments: ServerArguments) -> None:
         open_folders(spec, create) as folders,
     ):
         config = load(folders.base / FILE_NAME)
-        check_redundancy_meets_parity(min(parity, folders.drive_count // 2), config.copies, config.coded)
-        _store_initial_drive_layout(config, folders, spec.copies)
+        _check_storage_class(config, folders, parity)
+        with suppress(OSError):  # a server must also start on a full drive
+            _record_start_options(config, folders, choices)
         config = _apply_settings_from_environment(config, variables, values)
         for line in settings.apply_root_key(config, key) if key else ():
             print_message(line)
@@ -131,7 +145,12 @@ def run_server(arguments: ServerArguments) -> None:
         _print_startup_warnings(
             config, others, grows=folders.needs_layout_change and folders.layout.has_automatic_redundancy(config)
         )
-        steps[:0] = check_root_key_is_unique, partial(make_buckets, buckets, empty)
+        steps = [
+            check_root_key_is_unique,
+            partial(make_buckets, buckets, empty),
+            *steps,
+            partial(print_layout, folders),
+        ]
         export_startup_variables(variables)
         then = run_host(
             _restrict_plain_http_to_loopback(config, replace(spec, apply_file=arguments.apply_file)),
@@ -140,9 +159,14 @@ def run_server(arguments: ServerArguments) -> None:
             early,
         )
     if then == "execute":
-        os.environ.clear()
-        os.environ.update(environment)
-        reexec_process()
+        _restart_with_environment(environment)
+    return None
+
+
+def _restart_with_environment(environment: dict[str, str]) -> None:
+    os.environ.clear()
+    os.environ.update(environment)
+    reexec_process()
 
 
 def _load_server_file(option: str | None, variables: MinioVariables) -> ServerFile:
@@ -199,20 +223,38 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     return steps
 
 
-def _initial_erasure_coding_setting(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
-    """Return the erasure coding setting for a new cluster. The result is empty if there are too few folders, or if the
-    user has requested a number of copies."""
-    default = default_redundancy_for_drives(folders, parity)
-    return {"coded": default} if "+" in default and not copies else {}
+def _preview_layout(paths: Sequence[Path], choices: Choices, *, is_takeover: bool) -> "LayoutPreview":
+    from api.host.admin.preview import preview_start  # imported late, to save the supervisor's memory
+
+    if is_takeover:
+        raise Refused(
+            "BadFolder",
+            "these folders contain MinIO's data, so the server keeps MinIO's erasure coding on all of them. "
+            "Its first start prints the plan, and changes nothing unless the data fits",
+        )
+    return preview_start(paths, choices)
 
 
-def _store_initial_drive_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
-    """Store the server's drive layout if none is stored yet, and record that the user has chosen `copies`
-    explicitly."""
-    layout = folders.layout if folders.layout.drives else infer_server_layout(config, folders.drive_count)
-    if (layout := replace(layout, automatic=()) if copies == config.copies else layout) != folders.layout:
-        with suppress(OSError):  # a server must also start on a full drive
-            change_layout(config, lambda _: layout)
+def _check_storage_class(config: Config, folders: FolderSet, parity: int) -> None:
+    """Check that new buckets have the parity of MinIO's storage class, as far as the drives with objects allow. Raises
+    Refused (BadConfig) otherwise."""
+    if not (layout := folders.layout).is_changing:
+        drives = (layout.drives or folders.drive_count) - len(layout.without_objects)
+        check_redundancy_meets_parity(min(parity, drives // 2), config.copies, config.coded)
+
+
+def _record_start_options(config: Config, folders: FolderSet, given: Choices) -> None:
+    """Record the choices of the command line and the environment. A newly named metadata drive starts a change of the
+    layout."""
+    recorded, drives = read_recorded_choices(config), folders.layout.drives or folders.drive_count
+    layout = change_layout(config, lambda old: replace(old, drives=drives))
+    choices = current_choices(config, layout, recorded or Choices())
+    if recorded is None and choices.scheme and (layout.automatic or not folders.layout.drives):
+        choices = inferred_choices(config, drives)
+    scheme = given.scheme if given.scheme == str(config.copies) and not config.coded else choices.scheme
+    if given.metadata_drive not in ("", choices.metadata_drive) and len(folders.folders) > 1:
+        change_layout(config, lambda old: replace(old, is_changing=True, target=None))
+    record_choices(config, replace(given, scheme=scheme))
 
 
 def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None) -> dict[str, str]:
@@ -289,9 +331,14 @@ def _restrict_plain_http_to_loopback(config: Config, spec: HostSpec) -> HostSpec
     return replace(spec, listen=loopback_address(spec.listen))
 
 
-def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
+def _create_cluster(
+    spec: HostSpec, key: Credentials, choices: Choices, found: FolderSet, scheme: str = "", **fields: Any
+) -> None:
     """Create a new cluster in the folders. The listen addresses are not stored, so `trilith up` would serve the cluster
-    only on loopback."""
+    only on loopback.
+
+    A takeover passes the `scheme` of MinIO's data, with which it has checked the space on all folders.
+    """
     folders = [one.path for one in found.folders]
     if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
         advice = f"Mount all drives, and specify all folders. If that file is lost, run {found.recovery_command()}"
@@ -300,9 +347,14 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
         )
     if "takeover" not in fields:  # check again for MinIO's data, in case a drive responded too slowly the first time
         refuse_minio_data(folders)
-    fields.setdefault("limits", settings.initial_limits(len(folders)))
+    drives = [replace(measure_new_drive(one), has_objects=bool(scheme)) for one in folders]
+    if scheme:  # MinIO's files are deleted later
+        drives = [replace(one, other_bytes=0) for one in drives]
+    plan = plan_first_start(drives, replace(choices, scheme=scheme or choices.scheme), fields.get("limits"))
+    plan = replace(plan, after=replace(plan.after, choices=choices))
+    fields["limits"] = plan.after.limits
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
-    create_cluster_in_locked_folders(stored, key, forks=True, **fields)
+    create_cluster_in_locked_folders(stored, key, plan, forks=True, **fields)
 
 
 def _move_members_to_distinct_folders(config: Config, folders: Sequence[Path]) -> Config:

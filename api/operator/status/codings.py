@@ -1,16 +1,11 @@
-"""The status section for erasure coding: whether there are enough disks for each scheme, how much free space each has,
-and whether a server's buckets would need less space with another scheme."""
-
-from itertools import islice
+"""The status section for erasure coding: whether there are enough disks for each scheme, and how much free space each
+has."""
 
 import trio
 
 from api.core.data.coding.bucket_schemes import (
-    disk_bytes_per_byte,
-    has_owner_chosen_scheme,
     parse_storage_scheme,
     storage_schemes_in_use,
-    tolerated_disk_losses,
 )
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import usable_erasure_coded_bytes
@@ -20,9 +15,6 @@ from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import (
     ServerLayout,
-    configured_redundancy_scheme,
-    default_redundancy_for_drives,
-    parity_fragments_of,
     read_layout,
 )
 from cluster.text import plural
@@ -60,8 +52,6 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         {scheme_for_part(scheme, 0).disks for scheme in await survey.read_once_per_poll(read_redundancy_schemes_in_use)}
     )
     layout = read_layout(survey.config) if is_work_folder(survey.config.base) else ServerLayout()
-    if layout.has_automatic_redundancy(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
-        await _recommend_erasure_coding(survey, space, layout.drives, report)
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
     used = await read_erasure_schemes_in_use(survey)
     default = parse_storage_scheme(survey.config.coded) if "+" in survey.config.coded else None
@@ -85,32 +75,6 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         )
         codings.append(CodingFacts(scheme.k, scheme.m, len(names), carried=reason is None, usable_bytes=usable))
     report.tables.append((("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in codings]))
-
-
-async def _recommend_erasure_coding(survey: StatusInputs, space: SpaceInfo, drives: int, report: SectionReport) -> None:
-    """Recommend the erasure coding that a new server with this number of `drives` would use.
-
-    The advice is for buckets that would need less space with it, and would survive as many failures. A bucket whose
-    owner has set its scheme explicitly gets no advice.
-    """
-    current = configured_redundancy_scheme(survey.config)
-    coding = parse_storage_scheme(wanted := default_redundancy_for_drives(drives, parity_fragments_of(current)))
-    if not isinstance(coding, ErasureCoded) or unsupported_coding_reason(coding, space.disks):
-        return
-    larger = (
-        name
-        for scheme, names in (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).items()
-        if disk_bytes_per_byte(scheme) > disk_bytes_per_byte(coding) and tolerated_disk_losses(scheme) <= coding.m
-        for name in names
-    )
-    gain = f"would take only {disk_bytes_per_byte(coding):.3g} times their size with erasure coding {wanted}"
-    if names := [
-        name for name in islice(larger, ADVISED_BUCKETS_MAX) if not await has_owner_chosen_scheme(survey.calls, name)
-    ]:
-        text = f"the large objects in {join_names(names)} {gain}{'; convert each bucket like this' * (len(names) > 1)}"
-        report.add("advice", text, "bucket", "set", names[0], "--coded", wanted)
-    elif current != wanted:
-        report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
 
 async def read_erasure_schemes_in_use(survey: StatusInputs) -> dict[ErasureCoded, list[str]]:

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator
 
-from api.core.data.coding.bucket_schemes import parse_storage_scheme
 from api.operator.status.report import RootCause, SectionReport, StatusInputs
 from cluster.local.change_waits import ChangeWait, read_change_wait
-from cluster.local.server_layout import configured_redundancy_scheme
+from cluster.local.server_layout import default_redundancy
 from cluster.work_folder import FolderFinding, read_folder_problems
 
 
@@ -41,7 +40,7 @@ def _describe_waits(survey: StatusInputs, change: FolderFinding, step: ChangeWai
     elif not change.drives:
         yield "the new drive's processes to start and catch up" if change.nodes else "the data to be rebuilt"
     others = [one for one in facts.chunkds if one.name not in change.nodes]
-    needed = parse_storage_scheme(configured_redundancy_scheme(survey.config)).disks
+    needed = default_redundancy(survey.config, len(facts.chunkds)).width
     # Data moves only if the disks that stay have a place for each of its replicas or fragments.
     if sum(one.state == "ok" and not one.is_draining for one in facts.chunkds) < needed:
         for one in (one for one in others if one.state not in ("ok", "starting")):

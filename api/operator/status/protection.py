@@ -102,6 +102,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     sites = _locations_with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
     cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
+    cluster = replace(cluster, without_weight=frozenset(one.disk_id for one in space.disks if not one.weight))
     facts.protection = assess_failure_tolerance(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
@@ -160,6 +161,8 @@ class ClusterLayout:
     level: int
     codings: Mapping[ErasureCoded, Sequence[str]] = field(default_factory=dict)
     classes: Mapping[str, Scheme] = field(default_factory=dict)
+    without_weight: frozenset[bytes] = frozenset()
+    """The disks that get no new chunks, such as the disk on a server's metadata SSD."""
 
     @property
     def replicated_schemes(self) -> list[Scheme]:
@@ -184,7 +187,7 @@ class ClusterLayout:
         scheme, names = Replicated(self.copies), join_names([*disks.values()])
         if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & disks.keys()) for one in self.replicated_schemes):
             return f"a write may be acknowledged by {names} alone"
-        if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys()):
+        if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys() - self.without_weight):
             return f"writes stop without {names}"
         for name, other in self.classes.items():
             if disks and not zones.is_durable(

@@ -22,6 +22,7 @@ from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
 from cluster.local.hints import trilith_executable
+from cluster.planner.model import BucketUsage
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
@@ -120,6 +121,8 @@ class StatusPollState:
     quorum_since_s: float = 0.0
     # Cache of the buckets that use each erasure coding scheme. The first element is the cache's expiry time.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
+    # Cache of the buckets' usage, for the planner of a server's layout. The first element is the cache's expiry time.
+    bucket_usage: tuple[float, tuple[BucketUsage, ...]] = (-math.inf, ())
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
     addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name

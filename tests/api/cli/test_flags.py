@@ -103,7 +103,7 @@ MEANINGS = """
 """
 
 WITHOUT_JSON = {
-    "runs a server, or talks with another host": "up, server, autojoin, edge run, join, host add, host replace",
+    "runs a server, or talks with another host": "up, autojoin, edge run, join, host add, host replace",
     "prints a file in the format of another program": """service, completion, man, openapi, report, metrics alerts,
         metrics dashboard, metrics scrape-config""",
     "only acts, and its exit code is the result": """init, down, login, profile remove, profile use, key rotate-root,

@@ -1,6 +1,7 @@
 """Finds the storage schemes (replication or erasure coding) that the buckets of a cluster use."""
 
 from cluster.errors import suppress_refused
+from cluster.planner.model import Redundancy
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.buckets import GetBucketSetting, ListBuckets
@@ -17,6 +18,11 @@ def parse_storage_scheme(text: str) -> Scheme:
     """Parse a storage scheme, such as `3` for three replicas or `2+2` for erasure coding."""
     first, _, parity = text.partition("+")
     return ErasureCoded(int(first), int(parity)) if parity else Replicated(int(first))
+
+
+def redundancy_of_scheme(scheme: Scheme) -> Redundancy:
+    """Return a scheme in the form that the planner of a server's layout uses."""
+    return Redundancy(scheme.k, scheme.m) if isinstance(scheme, ErasureCoded) else Redundancy(1, scheme.n - 1)
 
 
 def tolerated_disk_losses(scheme: Scheme) -> int:

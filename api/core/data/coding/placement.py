@@ -15,22 +15,13 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 
 from cluster.placement import Placement
+from cluster.planner.model import AUTOMATIC_CODINGS
 from cluster.text import plural
 from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import FRAGMENTS_MAX, Disk, ErasureCoded, invalid_erasure_scheme_reason
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
-_AUTOMATIC = (
-    ErasureCoded(8, 3),
-    ErasureCoded(8, 4),
-    ErasureCoded(6, 3),
-    ErasureCoded(4, 2),
-    ErasureCoded(3, 2),
-    ErasureCoded(2, 2),
-    ErasureCoded(2, 1),
-)
-"""The schemes that `auto` tries, in order. All but the last survive the loss of two disks, and a repair reads at most 8
-fragments."""
+_AUTOMATIC = tuple(ErasureCoded(k, m) for k, m in AUTOMATIC_CODINGS)
 
 
 def preferred_disks_for_stripe(chunk_id: bytes, scheme: ErasureCoded, placement: Placement[Disk]) -> list[bytes]:

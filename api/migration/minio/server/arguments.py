@@ -23,6 +23,8 @@ class ServerArguments(msgspec.Struct, frozen=True):
     apply_file: str | None
     copies: int | None
     apis: int | None
+    metadata_drive: str | None = None
+    plan: bool = False
 
 
 class _Pool(msgspec.Struct):

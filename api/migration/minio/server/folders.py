@@ -91,6 +91,18 @@ def cluster_folders(given: Sequence[Path]) -> list[Path]:
     ]
 
 
+def find_metadata_folder(option: str | None, folders: Sequence[Path]) -> str:
+    """Return the cluster folder that --metadata-drive refers to, or the empty string without that option. Raises
+    Refused (BadFolder) if it is not one of the `folders`."""
+    if option is None:
+        return ""
+    named = enclosing_minio_folder(_resolve_path_with_timeout(option))
+    for one in folders:
+        if enclosing_minio_folder(one) == named:
+            return str(one)
+    raise Refused("BadFolder", f"--metadata-drive {option} is not one of the server's folders; add it to them")
+
+
 def needs_minio_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
     """Return whether the server must first copy MinIO's data, or check that MinIO has not changed that data since the
     takeover."""

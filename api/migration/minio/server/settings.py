@@ -13,7 +13,6 @@ from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
-from cluster.limits import MIB, Limits
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.key_files import accepted_secrets_file, is_retired_secret
 from cluster.local.sections import Document, edit_config
@@ -75,12 +74,6 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
         accepted_secrets_file(config).unlink(missing_ok=True)
         write_credentials(file, wanted)
         yield "the root key has changed; the previous key is rejected from now on"
-
-
-def initial_limits(folders: int) -> Limits:
-    """Return the limits for a new server. A single folder gets a small free space reserve, because it is often on a
-    small tmpfs or on the nearly full drive of a laptop."""
-    return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
 
 
 def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:

@@ -19,11 +19,11 @@ from typing import Self
 
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import ReportedItems
-from api.migration.minio.server.settings import initial_limits
 from api.migration.minio.takeover.findings import MinioDataAndSettings
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, enclosing_minio_folder, find_hidden_clusters
+from cluster.planner.plan import SMALL_RESERVE
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of_folder
 from cluster.work_folder import INNER_NAME
@@ -132,9 +132,9 @@ class TakeoverPlan:
     def limits(self) -> Limits:
         """The limits of the new cluster. If MinIO's data is moved and the usual free space reserve would take most of
         the free space, the small reserve of a single-folder server is used."""
-        usual = initial_limits(len(self.folders))
+        usual = SMALL_RESERVE if len(self.folders) == 1 else Limits()
         is_tight = self.moves and any(2 * one.reserve > one.free for one in self.space_by_file_system(usual))
-        return initial_limits(1) if is_tight else usual
+        return SMALL_RESERVE if is_tight else usual
 
     def space_by_file_system(self, limits: Limits | None = None) -> list[FileSystemSpace]:
         """Return the required, free and reserved space of each file system."""

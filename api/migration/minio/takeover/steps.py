@@ -179,7 +179,11 @@ class Takeover:
             TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=moves)
         )
         state = TakeoverConfig(fingerprint=self._survey.fingerprint, moves=moves)
-        return {"coded": planned.storage.coded, "limits": planned.limits, "takeover": state}
+        return {
+            "scheme": planned.storage.coded or str(planned.storage.copies),
+            "limits": planned.limits,
+            "takeover": state,
+        }
 
     def _print_and_check_plan(self, planned: TakeoverPlan) -> TakeoverPlan:
         """Print a plan, check that it may be carried out, and return it.

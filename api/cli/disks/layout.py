@@ -1,0 +1,28 @@
+"""`trilith disk layout`: shows the layout of a server's drives, and changes to a better one."""
+
+import click
+
+from api.cli.options import dir_option, load_cluster_config
+from api.cli.printer import Printer, pass_printer
+from api.host.admin.layout import cancel_improvement, show_layout
+
+
+@click.command(short_help="Show the layout of `trilith server`, or apply a better one.")
+@click.option(
+    "--improve", "improves", is_flag=True, help="Change to the better layout, while the server keeps serving."
+)
+@click.option("--cancel", is_flag=True, help="Cancel the change that --improve has started.")
+@dir_option()
+@pass_printer
+def layout(improves: bool, cancel: bool, directory: str | None, printer: Printer) -> None:
+    """Show the role of each drive of `trilith server`, the usable space, and which losses the server survives.
+
+    If the drives allow more protection, more space or faster metadata, the command also shows that layout, and the
+    steps that lead to it. Without --improve, it changes nothing.
+    """
+    if improves and cancel:
+        raise click.UsageError("give either --improve or --cancel")
+    if cancel:
+        cancel_improvement(load_cluster_config(directory), printer)
+    else:
+        show_layout(load_cluster_config(directory), printer, improves=improves)

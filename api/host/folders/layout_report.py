@@ -1,0 +1,54 @@
+"""Prints the layout of a running server."""
+
+import time
+from contextlib import suppress
+from typing import Any
+
+from api.client.endpoint import local_root_connection_settings
+from api.client.http import Client, decode
+from api.client.terminal import print_message
+from api.host.folders.folder_set import FolderSet
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.local.endpoints import Endpoints
+from cluster.local.hosts import is_reachable_by_other_hosts
+from cluster.local.server_drives import DiskSpace, describe_server
+from cluster.planner.text import describe_layout
+
+_DISCOVERY_POLLS = 10  # one per second; an API process needs two or three seconds to discover a new disk
+
+
+def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints) -> None:
+    """Print the roles of a server's drives, its usable space and its protection. Blocks; call it in a thread.
+
+    Prints nothing during a change of the layout, or if other hosts share the data, because the figures would be wrong.
+    """
+    if folders.needs_layout_change or is_reachable_by_other_hosts(config):
+        return
+    with suppress(TrilithError, OSError):  # the server must start even without this report
+        facts = _read_status(folders, config, endpoints)
+        in_classes = {name for one in facts.get("classes", ())[1:] if not one["shares_disks"] for name in one["disks"]}
+        disks = {
+            one["name"]: DiskSpace(
+                one["weight"],
+                one["bytes_total"] if one["state"] in ("ok", "full") else 0,
+                one["bytes_free"],
+                one["is_draining"] or one["name"] in in_classes,
+            )
+            for one in facts["chunkds"]
+        }
+        server = describe_server(folders.config, folders.layout, folders.choices, folders.server_folders, disks)
+        if any(one.has_objects for one in server.drives):
+            print_message(describe_layout(server))
+
+
+def _read_status(folders: FolderSet, config: Config, endpoints: Endpoints) -> dict[str, Any]:
+    """Return the status, once it lists all disks."""
+    with Client(local_root_connection_settings(config, endpoints.operator), attempts=1) as client:
+        for _ in range(_DISCOVERY_POLLS):
+            facts = decode(client.call("GET", "/status"), dict[str, Any])
+            listed = {one["name"] for one in facts["chunkds"] if one["state"] != "starting"}
+            if listed.issuperset(node.name for node in folders.config.chunkd):
+                break
+            time.sleep(1)
+    return facts
