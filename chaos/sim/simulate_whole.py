@@ -4,7 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from random import Random
 from select import select
@@ -37,8 +37,13 @@ FEATURES: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("watched", "reported", "replicated", "imported", "notified", "transfers", "backed-up"), LAYOUTS),
     **dict.fromkeys(("coded", "compressed", "rewritten"), (FOUR_DRIVES,)),
 }
+
+OTHER_DRIVES = "other-drives"
+"""The name of the disaster after which a server is restored onto other drives, and must heal there."""
+
 DISASTERS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("backup", "recovery"), LAYOUTS),
+    OTHER_DRIVES: (ONE_FOLDER, FOUR_DRIVES),
     **dict.fromkeys(("mending", "salvage"), (ONE_FOLDER,)),
 }
 """The disasters that a seed can end with, each with the layouts that support it."""
@@ -46,6 +51,16 @@ DISASTERS: dict[str, tuple[str, ...]] = {
 GROWTH = "growth"
 """The name of the fault in which the server starts with fewer drives, and gets the remaining drives while other faults
 continue."""
+
+REMOVAL, WRONG_REMOVAL = "removal", "wrong-removal"
+"""The names of the faults in which the owner removes drives and cancels removals, and in which a drive is lost and the
+owner tries to remove another one."""
+
+UNEQUAL_DRIVES = "unequal-drives"
+"""The name of the choice that gives the server's drives different sizes."""
+
+_DRIVE_CHOICES = GROWTH, REMOVAL, WRONG_REMOVAL, UNEQUAL_DRIVES
+_DRIVE_CHANGES = (GROWTH,), (REMOVAL,), (WRONG_REMOVAL,), (REMOVAL, WRONG_REMOVAL)
 
 REST = "rest"
 """The name of a fault that runs after all others: the clients have left, the idle stewards hold long leases, and then a
@@ -58,8 +73,10 @@ _NEED_FOUR_DRIVES = frozenset(
     }
 )
 
+_NEED_FIXED_DRIVES = frozenset({"older-copy", "forked-copy", "damaged-page", "coded", "compressed", "rewritten"})
+
 CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
-CHOICES |= {GROWTH: (FOUR_DRIVES,), REST: (THREE_HOSTS,)}
+CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,)}
 
 
 class SeedPlan(NamedTuple):
@@ -94,17 +111,17 @@ class SeedRequest(msgspec.Struct, frozen=True):
         """Return the plan of this seed. The seed picks a cluster layout that fits the user's `choices`.
 
         The seed also picks the faults, features and disasters, unless the `choices` name anything other than a layout
-        and the fault `growth`, which adds drives. Raises ValueError if the `choices` cannot be combined.
+        and the sizes or changes of the drives. Raises ValueError if the `choices` cannot be combined.
         """
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
-        is_too_small = GROWTH in self.choices and not _NEED_FOUR_DRIVES.isdisjoint(self.choices)
-        if not layouts or len(DISASTERS.keys() & self.choices) > 1 or is_too_small:
+        drives = [name for name in _DRIVE_CHOICES if name in self.choices]
+        if not layouts or len(DISASTERS.keys() & self.choices) > 1 or _excluded_by(drives).intersection(self.choices):
             raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
         layout = layouts[self.seed % len(layouts)]
 
         def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
-            if {*self.choices} - {layout, GROWTH}:
+            if {*self.choices} - {layout, *_DRIVE_CHOICES}:
                 return [name for name in table if name in self.choices]
             return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
 
@@ -113,9 +130,11 @@ class SeedRequest(msgspec.Struct, frozen=True):
             pick_from(FEATURES, 0, 1, 1, 2),
             pick_from(DISASTERS, 0, 1),
         )
-        if GROWTH in self.choices or (not self.choices and layout == FOUR_DRIVES and rng.random() < 0.25):
-            faults, features = ([one for one in names if one not in _NEED_FOUR_DRIVES] for names in (faults, features))
-            faults.append(GROWTH)
+        if not self.choices and layout == FOUR_DRIVES:
+            drives += rng.choices([(), *_DRIVE_CHANGES], (8, 5, 4, 2, 1))[0]
+            drives += [UNEQUAL_DRIVES] * (rng.random() < 0.4)
+        faults, features = ([one for one in names if one not in _excluded_by(drives)] for names in (faults, features))
+        faults += drives
         if REST in self.choices or (not self.choices and layout == THREE_HOSTS and rng.random() < 0.25):
             faults.append(REST)
         return SeedPlan(layout, faults, features, disasters)
@@ -127,6 +146,13 @@ class SeedRequest(msgspec.Struct, frozen=True):
         words += ["--seconds", str(self.seconds)] * (self.seconds != FAULTS_S)
         words += [f"--with={name}" for name in self.choices]
         return shlex.join([*words, *["--mutant", self.mutant] * bool(self.mutant), "--trace"])
+
+
+def _excluded_by(drive_choices: Sequence[str]) -> frozenset[str]:
+    """Return the choices that a seed cannot have together with these changes of the drives."""
+    if GROWTH in drive_choices:
+        return _NEED_FOUR_DRIVES | {REMOVAL, WRONG_REMOVAL}
+    return _NEED_FIXED_DRIVES if {REMOVAL, WRONG_REMOVAL}.intersection(drive_choices) else frozenset()
 
 
 class SeedResult(msgspec.Struct, frozen=True):

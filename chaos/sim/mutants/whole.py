@@ -14,6 +14,7 @@ from api.core.data.stripe_sources import DecodingWindow
 from api.host.backup import metadata_rows, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
+from api.operator.status import causes
 from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S, do_nothing
 from chaos.sim.mutants.mutant import FaultyFunction, mutant
@@ -268,3 +269,31 @@ def _(*_: Any) -> bool:
 @_whole_product_mutant("believes a damaged page", GapVerifier, "verify", "corruption", "one-folder damaged-page")
 def _(*_: Any) -> None:
     """a read does not verify the database pages between two rows, so a corrupt row count makes a row seem absent"""
+
+
+@_whole_product_mutant(
+    "trusts the layout during a growth",
+    causes,
+    "_describe_drive_loss_tolerance",
+    "the status",
+    "four-drives growth pause",
+)
+def _(original: Any, survey: Any, drives: int) -> Any:
+    """the status says that a drive may be lost once the new members vote, before the objects have been converted"""
+    if (layout := survey.facts.protection) is not None and layout.survives_drive:
+        return "The loss of any one drive can already be tolerated"
+    return original(survey, drives)
+
+
+@_whole_product_mutant(
+    "judges the risk by the number of disks",
+    causes,
+    "_describe_client_and_data_impact",
+    "the status",
+    "four-drives wrong-removal absent-disk",
+)
+def _(original: Any, survey: Any, *, is_blocked: bool) -> Any:
+    """the status says that no data is at risk because two disks work, without checking where the chunks are"""
+    if sum(one.state == "ok" for one in survey.facts.chunkds) >= 2:
+        return "Clients are served, and no data is at risk"
+    return original(survey, is_blocked=is_blocked)

@@ -3,6 +3,7 @@ it exits."""
 
 import subprocess
 import sys
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -23,7 +24,7 @@ from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import SimulatedPopen, call_in_process
-from chaos.sim.machine.scheduler import WORLD, Host, Process, replace_attributes
+from chaos.sim.machine.scheduler import WORLD, Host, Process, do_nothing, replace_attributes
 from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
 from chaos.sim.whole.transcript import Transcript, process_label
 from chunkd import upkeep
@@ -41,6 +42,9 @@ from cluster.work_folder import work_folder_if_running
 from metaraft.protocol.client import MetaClient
 
 RESTART_S = 1.0
+
+DRIVE_SIZES_GIB = (20, 100, 100, 150, 400, 4000)
+"""The sizes from which a seed picks unequal drives."""
 
 _ROOT_KEY = "simulated", "simulated-secret"
 _TIMINGS = {"lifecycle_day_s": TIMINGS["lifecycle_day_s"], "scrub_interval_s": 30.0, "chunk_scrub_s": 30.0}
@@ -111,6 +115,12 @@ class Cluster:
 
     def __init__(self, seed: int, layout: str, transcript: Transcript) -> None:
         self.seed, self.layout, self.transcript = seed, layout, transcript
+        self.drives_needed = 1
+        """The number of drives that the schemes need which the clients have chosen for their buckets."""
+        self.erasures = 0
+        """How often the contents of a drive have been replaced."""
+        self.begin_status_check: Callable[[], Callable[[Mapping[str, Any]], object]] = lambda: do_nothing
+        """Called before each request for the status. The function that it returns gets the status."""
         rng = Random(f"{seed} cluster")
         NETWORK.delay_s, NETWORK.window_bytes = rng.choice((1e-4, 5e-4, 3e-3)), rng.choice((128 * KIB, MIB))
         self._sync_s = rng.choice((3e-4, 2e-3, 1e-2))
@@ -133,6 +143,19 @@ class Cluster:
     def new_drive(self, host: Host, name: str) -> Drive:
         folder, attic = Path(host.name, name).absolute(), Path("attic", host.name, name).absolute()
         return mount(Drive(folder, attic, host, 1e-6 if name == "run" else self._sync_s))
+
+    def make_drives_unequal(self, drives: list[Drive]) -> None:
+        """Give the drives random sizes. Other programs use a part of some of them."""
+        rng = Random(f"{self.seed} sizes of {drives[0].folder.name}")
+        for drive in drives:
+            drive.total_bytes = rng.choice(DRIVE_SIZES_GIB) << 30
+            drive.free_bytes = int(drive.total_bytes * rng.choice((1, 1, 0.5)))
+        self.transcript.record(", ".join(f"{one.folder.name} has {one.total_bytes >> 30} GiB" for one in drives))
+
+    def erase(self, drive: Drive, contents: Path | None = None) -> None:
+        """Replace the contents of a drive with the directory `contents`, or with nothing."""
+        self.erasures += 1
+        drive.swap_contents(contents) if contents else drive.erase()
 
     def start(self, *, drives: int | None = None) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives."""
@@ -174,9 +197,11 @@ class Cluster:
     async def status(self, api: int = 0) -> dict[str, Any]:
         """Return the status that an API process reports. If it does not respond, the state is `silent`."""
         connection = Connection(self.access(operator=True, api=api), timeout_s=10)
+        check = self.begin_status_check()
         try:
             if (response := await connection.request("GET", "/status")).status == 200:
-                return msgspec.json.decode(response.body, type=dict[str, Any])
+                check(status := msgspec.json.decode(response.body, type=dict[str, Any]))
+                return status
             return {"state": "silent", "reasons": [response.body.decode()]}
         except ConnectionFailed as error:
             return {"state": "silent", "reasons": [str(error)]}

@@ -8,12 +8,16 @@ from pathlib import Path
 
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
+from chaos.sim.simulate_whole import OTHER_DRIVES
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.kept_objects import BUCKET
 from cluster.exit_codes import CommandExit
+from cluster.text import plural
 
 MIRROR_CATCH_UP_S = 2.0
 """How long to wait for the metadata mirrors to catch up. It is twice the time by which a mirror may lag."""
+
+RESTORE_DRIVES_MAX = 6
 
 START_S = 5.0
 """The time that a server gets after its start to repair itself and to elect a metadata leader."""
@@ -33,6 +37,28 @@ def backup(cluster: Cluster) -> None:
         lost.erase()
     disks = [f"--disk={cluster.new_drive(server.host, f'new-{number}').folder}" for number in range(4)]
     _run_trilith(cluster, "backup", "restore", saved, server.folder, key, *disks)
+
+
+def restore_onto_other_drives(cluster: Cluster) -> None:
+    """Lose all drives of a server, restore a full backup onto another number of unequal drives, and start the server
+    on them."""
+    server, saved = cluster.servers[0], cluster.new_drive(cluster.servers[0].host, "usb").folder / "saved"
+    key, options = _save_cluster_key(cluster), server.command[-1:]
+    _run_trilith(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
+    _power_off_and_boot_first_host(cluster)
+    for lost in server.drives:
+        cluster.erase(lost)
+    count = WORLD.random.randint(cluster.drives_needed, RESTORE_DRIVES_MAX)
+    server.drives = [cluster.new_drive(server.host, f"new-{number}") for number in range(count)]
+    cluster.make_drives_unequal(server.drives)
+    cluster.directory, folders = server.folder, [drive.folder for drive in server.drives]
+    cluster.count(f"restores onto {plural(count, 'drive')}")
+    _run_trilith(cluster, "backup", "restore", saved, "--server", *folders, key)
+    server.command = ["server", *folders, *options]
+    WORLD.start_thread(server.keep_server_command_running)
+    WORLD.sleep(2 * START_S)
+    for words in (("resume", "--yes"), ("bucket", "add", "after-the-restore")):
+        _run_trilith(cluster, *words, "--dir", server.folder)
 
 
 def _restore_objects_and_repair_backup(cluster: Cluster, saved: Path) -> None:
@@ -123,5 +149,11 @@ def _run_trilith(cluster: Cluster, *words: object, expected: int = CommandExit.O
         )
 
 
-BY_NAME = {"backup": backup, "recovery": recovery, "mending": metadata_repair, "salvage": salvage}
+BY_NAME = {
+    "backup": backup,
+    OTHER_DRIVES: restore_onto_other_drives,
+    "recovery": recovery,
+    "mending": metadata_repair,
+    "salvage": salvage,
+}
 """The disasters, keyed by the names that the option `--with` accepts."""

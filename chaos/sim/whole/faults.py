@@ -19,13 +19,14 @@ from random import Random
 from api.operator.extras import sizing
 from api.steward.lease import REST_AFTER_S, StewardLease
 from chaos.sim.campaign import FAULT_PREFIX
-from chaos.sim.machine.drives import TOTAL_BYTES, Drive
+from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes
-from chaos.sim.simulate_whole import REST
+from chaos.sim.simulate_whole import REST, UNEQUAL_DRIVES, WRONG_REMOVAL
 from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_forked_cluster
+from chaos.sim.whole.drive_changes import Owner
 from chaos.sim.whole.kept_objects import DurableObjectsClient
 from chaos.sim.whole.transcript import process_label
 from chaos.sim.whole.votes import VoteChecker
@@ -49,8 +50,12 @@ class Faults:
         self._cluster, self._servers = cluster, cluster.servers
         self._rng = rng = Random(f"{cluster.seed} faults")
         self._weak = rng.choice(self._servers)
-        self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
-        self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind not in ("cut-first-start", REST)]
+        # The first drive must stay on the command line, because commands find the server by it.
+        candidates = self._weak.drives[WRONG_REMOVAL in kinds :]
+        self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(candidates)]
+        repeated = (kind for kind in kinds if kind not in ("cut-first-start", REST, UNEQUAL_DRIVES))
+        self._kinds = [getattr(self, kind.replace("-", "_")) for kind in repeated]
+        self.owner = Owner(cluster, lambda: self.restart(self._servers[0]))
         self._kept, self._votes = kept, VoteChecker(cluster.transcript)
         self._copies: dict[str, dict[Drive, Path]] = {}  # saved drive contents, by the kind of fault that uses them
         self._has_fork = False
@@ -277,7 +282,7 @@ class Faults:
         for server in servers:
             server.cut_power()
         for drive in replaced:
-            drive.swap_contents(copies[drive]) if copies else drive.erase()
+            self._cluster.erase(drive, copies.get(drive))
         for server in self._rng.sample(servers, len(servers)):
             WORLD.sleep(self._random_duration_s() if len(servers) < len(self._servers) else self._rng.random())
             boot(server.host)
@@ -323,6 +328,17 @@ class Faults:
                 for _ in range(self._rng.randint(1, 40)):
                     _wait_for_drive_activity(self._rng.choice(new), 0.5)
                 self._power_cycle("power cut in a growth", [server])
+            self.owner.maybe_cancel_growth()
+
+    def removal(self) -> None:
+        self.owner.remove_and_maybe_cancel()
+
+    def wrong_removal(self) -> None:
+        """Lose the one drive that is allowed to lose data, at most once, and try to remove another drive instead."""
+        if self._weak.host.is_on and not self._weak.is_damaged:
+            self._weak.is_damaged = True
+            self._votes.forget_votes()
+            self.owner.remove_wrong_drive(self._weak_drives[0])
 
     def _spare_drives(self) -> list[Drive]:
         return [drive for drive in self._servers[0].drives if drive.folder not in self._servers[0].command]
@@ -359,7 +375,7 @@ class Faults:
             drive.free_bytes = left
         WORLD.sleep(seconds)
         for drive in drives:
-            drive.free_bytes = TOTAL_BYTES // 2
+            drive.free_bytes = drive.total_bytes // 2
 
     def frozen_drive(self) -> None:
         drives, seconds = self._pick_drives(self._pick_busy_server()), self._random_duration_s()

@@ -16,6 +16,7 @@ from chaos.sim.whole.cluster import Cluster
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.store.contents import Replica, list_replicas
 from chunkd.store.pack_format import PACKED_BYTES_MAX
+from metaraft.protocol.model import CODED_BYTES_MIN
 
 BUCKET = "kept"
 
@@ -30,6 +31,7 @@ _BURST_S = 2.0
 (`chunkd.put_groups`)."""
 
 _INLINE_BYTES = 4096
+_LARGE_OBJECTS = 2
 
 
 class DurableObjectsClient:
@@ -41,6 +43,7 @@ class DurableObjectsClient:
 
     def __init__(self, cluster: Cluster) -> None:
         self.bodies: dict[str, bytes] = {}
+        self._chunk_ids: dict[str, bytes] = {}
         self.corrupted_replicas: list[Replica] = []
         self._cluster = cluster
         self._deleted: dict[bytes, bytes] = {}  # bodies of deleted objects, by chunk id
@@ -77,10 +80,25 @@ class DurableObjectsClient:
                     nursery.start_soon(put, f"/{BUCKET}/{burst}-{number}", self._rng.randbytes(max(SIZES)), api)
             await trio.sleep(self._rng.uniform(0, 2 * _BURST_S))
 
+    @property
+    def paths_by_chunk(self) -> dict[bytes, str]:
+        """The paths of the acknowledged objects that are not stored inline, by the id of their only chunk."""
+        for path in [path for path in self.bodies if path not in self._chunk_ids]:
+            self._chunk_ids[path] = compute_id_and_hashes(self.bodies[path])[0]
+        return {self._chunk_ids[path]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES}
+
+    async def store_large_objects(self) -> None:
+        """Write objects that are large enough for erasure coding to the healthy cluster."""
+        for number in range(_LARGE_OBJECTS):
+            await self._store_in_healthy_cluster(f"/{BUCKET}/large-{number}", CODED_BYTES_MIN + number)
+
     async def store_final_object(self) -> None:
         """Write one more object to the healthy cluster, to check later that even the newest write survives a
         disaster."""
-        path, body = f"/{BUCKET}/last", self._rng.randbytes(100)
+        await self._store_in_healthy_cluster(f"/{BUCKET}/last", 100)
+
+    async def _store_in_healthy_cluster(self, path: str, size: int) -> None:
+        body = self._rng.randbytes(size)
         if (response := await self._send("PUT", path, body)).status != 200:
             self._cluster.transcript.finish_seed(
                 f"healing: PUT {path} returned {response.status} {response.body[:300]!r}"
@@ -104,9 +122,7 @@ class DurableObjectsClient:
         The first describes an object whose replicas are in too few failure zones. The second describes a replica that
         is corrupt, surplus or garbage.
         """
-        wanted = {
-            compute_id_and_hashes(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES
-        }
+        wanted = {one: path for one, path in self.paths_by_chunk.items() if len(self.bodies[path]) < CODED_BYTES_MIN}
         zones, disks, unwanted = defaultdict[str, set[str]](set), self._cluster.disks(), ""
         for disk, replica in ((each, one) for each in disks for one in list_replicas(each) if one.state == "live"):
             if replica.name[1] in self._deleted:

@@ -10,6 +10,8 @@ The message of a violation begins with the name of its check:
     client            a client of `chaos.combined` observed a violation of its rule
     healing           the status, `trilith check` or the drives show a problem or garbage long after the faults
     status            the status stays `ok` while the drives lack a replica
+    loss claim        the status says that a drive or a host may be lost, but the files on the drives show otherwise
+    removal           the server removes a drive that should stay
     votes             a member forgot a vote that it had sent
     disaster          a backup, its restore or a recovery failed
     progress          the seed does not finish
@@ -52,11 +54,21 @@ from chaos.load.verdict import find_violations
 from chaos.sim import line_coverage
 from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, REST, SeedPlan, SeedRequest
+from chaos.sim.simulate_whole import (
+    GROWTH,
+    ONE_FOLDER,
+    OTHER_DRIVES,
+    REMOVAL,
+    REST,
+    UNEQUAL_DRIVES,
+    SeedPlan,
+    SeedRequest,
+)
 from chaos.sim.whole import disasters
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.faults import Faults
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
+from chaos.sim.whole.loss_claims import LossClaimChecker
 from chaos.sim.whole.transcript import Transcript
 from cluster.process import raise_open_files_limit
 
@@ -75,6 +87,8 @@ VIRTUAL_S_MAX = 4 * RECOVERY_TIMEOUT_S
 _FEATURES_CHECKED_AFTER_DISASTER = ("coded", "encrypted", "locked", "imported")
 """The features that are checked again after a simulated disaster and the recovery from it. Their checks need no
 background work, which is paused after a disaster."""
+
+_DRIVES_NEEDED = {"coded": 4, "compressed": 4, "rewritten": 4}
 
 type Step = Callable[[], Awaitable[None]]
 
@@ -149,7 +163,7 @@ async def _run_plan_with_services(cluster: Cluster, plan: SeedPlan, seconds: flo
 
 async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, services: trio.Nursery) -> None:
     transcript, kept = cluster.transcript, DurableObjectsClient(cluster)
-    faults = Faults(cluster, plan.faults, kept)
+    faults, claims = Faults(cluster, plan.faults, kept), LossClaimChecker(cluster, kept)
     accesses = cluster.accesses()
     dialect, is_large = WORLD.random.choice((S3Dialect, S3Dialect, RestDialect)), "large" in plan.features
     load = ClientLoad(
@@ -157,21 +171,20 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     )
     transcript.record(str(plan))
     transcript.counts.update(f"seeds with {name}" for name in (plan.layout, *plan.features, *plan.disasters))
-    cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None)
-    if "cut-first-start" in plan.faults:
-        await trio.to_thread.run_sync(faults.cut_first_start)
-    await _wait_until_cluster_formed(cluster)
-    if await trio.to_thread.run_sync(faults.prepare_drive_copies):
-        await _wait_until_cluster_formed(cluster)
+    await _start_cluster(cluster, plan, faults)
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")
         assert response.status == 200, response.body
+    if plan.layout != ONE_FOLDER or OTHER_DRIVES in plan.disasters:
+        await kept.store_large_objects()
     features = {name: await _prepare_feature(cluster, name, services) for name in plan.features if name != "large"}
     clients = [*features.values()]
     clients += [(partial(load.run, INTERVAL_S), load.read_back_all_keys), (partial(kept.run, INTERVAL_S), kept.check)]
     async with trio.open_nursery() as nursery:
         for work, _ in clients:
             nursery.start_soon(work)
+        if plan.layout != ONE_FOLDER:
+            nursery.start_soon(claims.poll)
         if is_large:
             nursery.start_soon(kept.write_object_bursts)
         await trio.sleep(1)
@@ -182,7 +195,7 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     transcript.counts["acknowledged writes"] = load.progress.acknowledged_write_count + len(kept.bodies)
     _check_linearizability(cluster, load)
     await _wait_until_cluster_healed(cluster, kept, faults)
-    if GROWTH in plan.faults:
+    if GROWTH in plan.faults or REMOVAL in plan.faults:
         # The cluster status has reported that the cluster survives the loss of any drive, so this empties a drive to
         # test that claim.
         await trio.to_thread.run_sync(faults.emptied)
@@ -196,11 +209,25 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     for name in plan.disasters:
         await kept.store_final_object()
         await trio.to_thread.run_sync(disasters.BY_NAME[name], cluster)
+        if name == OTHER_DRIVES:
+            await _wait_until_cluster_healed(cluster, kept, faults)
         await kept.check()
         await load.read_back_all_keys()
         for _, check in (features[one] for one in _FEATURES_CHECKED_AFTER_DISASTER if one in features):
             await check()
     _check_linearizability(cluster, load)
+
+
+async def _start_cluster(cluster: Cluster, plan: SeedPlan, faults: Faults) -> None:
+    if UNEQUAL_DRIVES in plan.faults:
+        cluster.make_drives_unequal(cluster.servers[0].drives)
+    cluster.drives_needed = max((_DRIVES_NEEDED.get(name, 1) for name in plan.features), default=1)
+    cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None)
+    if "cut-first-start" in plan.faults:
+        await trio.to_thread.run_sync(faults.cut_first_start)
+    await _wait_until_cluster_formed(cluster)
+    if await trio.to_thread.run_sync(faults.prepare_drive_copies):
+        await _wait_until_cluster_formed(cluster)
 
 
 async def _prepare_feature(cluster: Cluster, feature: str, services: trio.Nursery) -> tuple[Step, Step]:
@@ -257,6 +284,9 @@ async def _wait_until_cluster_healed(cluster: Cluster, kept: DurableObjectsClien
     while True:
         complaint = await _first_status_problem(cluster)
         await trio.to_thread.run_sync(faults.follow_recovery_instructions, complaint)
+        status = await cluster.status()
+        reasons, advice = "; ".join(status["reasons"]), "; ".join(status.get("notes", ()))
+        complaint = await trio.to_thread.run_sync(faults.owner.follow_status, reasons, advice) or complaint
         under_replicated, unwanted = kept.find_replica_problems()
         if complaint or not under_replicated:
             honest_at = WORLD.now

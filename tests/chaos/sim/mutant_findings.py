@@ -67,6 +67,7 @@ LAST_SEEDS = {
     "skims over a new term": 8,
     "truncates what matches": 1,
     "trusts notices of the dead": 29,
+    "trusts the layout during a growth": 3,
     "trusts the page cache": 35,
     "votes for shorter logs": 1,
 }

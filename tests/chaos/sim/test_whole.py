@@ -50,6 +50,15 @@ def test_a_host_is_rebuilt_although_its_steward_had_a_long_lease():
     assert result.counts["fault: loss at rest"]
 
 
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("change", ["growth", "removal", "wrong-removal", "other-drives"])
+def test_the_status_is_checked_against_unequal_drives_that_change(change):
+    request = SeedRequest(1004, choices=("unequal-drives", "kill", change))
+    ((_, result),) = simulate([request])
+    assert not result.broken, result.describe(request)
+    assert result.counts["checked claims: ok, survives the loss of a drive"]
+
+
 @pytest.mark.long
 @pytest.mark.seeded
 @pytest.mark.sample(every=7, rest="soak")
