@@ -87,6 +87,11 @@ class SeedPlan(NamedTuple):
     features: list[str]
     disasters: list[str]
 
+    @property
+    def needs_redundancy(self) -> bool:
+        """Whether a fault destroys data, or a client needs all four drives, whatever the status has promised."""
+        return not (_NEED_FOUR_DRIVES | {WRONG_REMOVAL}).isdisjoint([*self.faults, *self.features])
+
     def __str__(self) -> str:
         return " ".join([self.layout, *self.faults, *self.features, *self.disasters])
 

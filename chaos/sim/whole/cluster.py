@@ -3,7 +3,7 @@ it exits."""
 
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -44,7 +44,10 @@ from metaraft.protocol.client import MetaClient
 RESTART_S = 1.0
 
 DRIVE_SIZES_GIB = (20, 100, 100, 150, 400, 4000)
-"""The sizes from which a seed picks unequal drives."""
+"""The sizes from which a seed picks unequal drives. The server may leave some of them out, or keep a single copy."""
+
+SIMILAR_SIZES_GIB = (100, 100, 110, 130, 300)
+"""Sizes with which a new server stores at least two copies, and gives objects to each drive."""
 
 _ROOT_KEY = "simulated", "simulated-secret"
 _TIMINGS = {"lifecycle_day_s": TIMINGS["lifecycle_day_s"], "scrub_interval_s": 30.0, "chunk_scrub_s": 30.0}
@@ -144,12 +147,12 @@ class Cluster:
         folder, attic = Path(host.name, name).absolute(), Path("attic", host.name, name).absolute()
         return mount(Drive(folder, attic, host, 1e-6 if name == "run" else self._sync_s))
 
-    def make_drives_unequal(self, drives: list[Drive]) -> None:
-        """Give the drives random sizes. Other programs use a part of some of them."""
+    def make_drives_unequal(self, drives: list[Drive], sizes_gib: Sequence[int] = DRIVE_SIZES_GIB) -> None:
+        """Give the drives random sizes. Other programs use a tenth of some of them."""
         rng = Random(f"{self.seed} sizes of {drives[0].folder.name}")
         for drive in drives:
-            drive.total_bytes = rng.choice(DRIVE_SIZES_GIB) << 30
-            drive.free_bytes = int(drive.total_bytes * rng.choice((1, 1, 0.5)))
+            drive.total_bytes = rng.choice(sizes_gib) << 30
+            drive.free_bytes = int(drive.total_bytes * rng.choice((1, 1, 0.9)))
         self.transcript.record(", ".join(f"{one.folder.name} has {one.total_bytes >> 30} GiB" for one in drives))
 
     def erase(self, drive: Drive, contents: Path | None = None) -> None:
@@ -157,8 +160,9 @@ class Cluster:
         self.erasures += 1
         drive.swap_contents(contents) if contents else drive.erase()
 
-    def start(self, *, drives: int | None = None) -> None:
-        """Start all servers. With `drives`, a single server starts with only that many of its drives."""
+    def start(self, *, drives: int | None = None, has_ssd: bool = False) -> None:
+        """Start all servers. With `drives`, a single server starts with only that many of its drives. With `has_ssd`,
+        its first drive is the metadata drive."""
         replace_attributes(create, dump=self._dump_config_with_seed_settings)
         # Enables frequent saving of the pack table (the index of packed chunks); by default, only large disks save it,
         # and rarely.
@@ -169,7 +173,8 @@ class Cluster:
         hosts = ",".join(server.host.address for server in self.servers)
         for server in self.servers:
             folders = [drive.folder for drive in server.drives]
-            server.command = ["server", *folders[:drives], "--console-address=:9001"]
+            ssd = [f"--metadata-drive={server.folder}"] * has_ssd
+            server.command = ["server", *ssd, *folders[:drives], "--console-address=:9001"]
             if len(self.servers) > 1:
                 server.command = ["autojoin", server.folder, f"--hosts={hosts}", f"--secret-file={secret}"]
                 server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]

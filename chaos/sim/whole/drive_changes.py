@@ -66,7 +66,8 @@ class Owner:
             if f"taking out {drive.folder}" in reasons and drive is not self._leaving and not self._may_release_any:
                 self._cluster.transcript.finish_seed(f"removal: nobody wants {drive.folder} removed, but {reasons}")
             if f"{drive.folder} was taken out of the server" in advice:
-                self._dispose_of(drive)
+                if any(drive.folder.iterdir()):  # otherwise the server has not noticed the empty drive yet
+                    self._dispose_of(drive)
                 return f"{drive.folder} was wiped"
         if self._lost is not None and "none of the given folders contains" in reasons:
             if self._leaving is not None and f"taking out {self._leaving.folder}" in reasons:

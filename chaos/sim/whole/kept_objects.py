@@ -115,11 +115,12 @@ class DurableObjectsClient:
             if not await self._read_and_verify_object(path):
                 self._cluster.transcript.finish_seed(f"durability: {path} cannot be read")
 
-    def find_replica_problems(self) -> tuple[str, str]:
+    def find_replica_problems(self, copies: int = 3) -> tuple[str, str]:
         """Inspect the replicas on all drives, and return two problem descriptions, each empty if there is no such
         problem.
 
-        The first describes an object whose replicas are in too few failure zones. The second describes a replica that
+        The first describes an object whose replicas are in fewer zones than `copies`.
+        The second describes a replica that
         is corrupt, surplus or garbage.
         """
         wanted = {one: path for one, path in self.paths_by_chunk.items() if len(self.bodies[path]) < CODED_BYTES_MIN}
@@ -137,7 +138,7 @@ class DurableObjectsClient:
         if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
             unwanted = f"{surplus[0]} has a surplus replica"
         for chunk_id, path in wanted.items():
-            lacking = min(3, len(disks)) - len(zones[path])
+            lacking = min(3, copies, len(disks)) - len(zones[path])
             if lacking == 1 and any(
                 _is_pack_record_unlisted(one) for one in self.corrupted_replicas if one.name[1] == chunk_id
             ):

@@ -46,6 +46,8 @@ class LossClaimChecker:
 
     def __init__(self, cluster: Cluster, kept: DurableObjectsClient) -> None:
         self._cluster, self._kept = cluster, kept
+        self.has_promised_to_survive_drive_loss = False
+        """Whether the latest status says that the cluster keeps serving without any one drive."""
         # The chunk, coding and index of each fragment that was seen intact, by the fragment's id.
         self._fragments: dict[bytes, tuple[bytes, tuple[int, int], int]] = {}
         cluster.begin_status_check = self._begin_check
@@ -68,7 +70,9 @@ class LossClaimChecker:
         return check
 
     def _check_claims(self, status: Mapping[str, Any], chunks: Mapping[bytes, str]) -> None:
-        if not (claims := [*_find_claims(status)]):
+        claims = [*_find_claims(status)]
+        self.has_promised_to_survive_drive_loss = any(one.domain == "drive" and one.covers_quorum for one in claims)
+        if not claims:
             return
         working = {
             one["disk_id"] for one in status["chunkds"] if one["state"] in ("ok", "starting", "full", "read_only")

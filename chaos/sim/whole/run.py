@@ -65,7 +65,7 @@ from chaos.sim.simulate_whole import (
     SeedRequest,
 )
 from chaos.sim.whole import disasters
-from chaos.sim.whole.cluster import Cluster
+from chaos.sim.whole.cluster import DRIVE_SIZES_GIB, SIMILAR_SIZES_GIB, Cluster
 from chaos.sim.whole.faults import Faults
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
 from chaos.sim.whole.loss_claims import LossClaimChecker
@@ -195,7 +195,7 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     transcript.counts["acknowledged writes"] = load.progress.acknowledged_write_count + len(kept.bodies)
     _check_linearizability(cluster, load)
     await _wait_until_cluster_healed(cluster, kept, faults)
-    if GROWTH in plan.faults or REMOVAL in plan.faults:
+    if {GROWTH, REMOVAL, UNEQUAL_DRIVES}.intersection(plan.faults) and claims.has_promised_to_survive_drive_loss:
         # The cluster status has reported that the cluster survives the loss of any drive, so this empties a drive to
         # test that claim.
         await trio.to_thread.run_sync(faults.emptied)
@@ -219,10 +219,14 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
 
 
 async def _start_cluster(cluster: Cluster, plan: SeedPlan, faults: Faults) -> None:
+    has_ssd = False
     if UNEQUAL_DRIVES in plan.faults:
-        cluster.make_drives_unequal(cluster.servers[0].drives)
+        sizes = SIMILAR_SIZES_GIB if plan.needs_redundancy else DRIVE_SIZES_GIB
+        cluster.make_drives_unequal(cluster.servers[0].drives, sizes)
+        has_ssd = not plan.needs_redundancy and WORLD.random.random() < 0.4
+        cluster.transcript.counts.update(["seeds with a metadata drive"] * has_ssd)
     cluster.drives_needed = max((_DRIVES_NEEDED.get(name, 1) for name in plan.features), default=1)
-    cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None)
+    cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None, has_ssd=has_ssd)
     if "cut-first-start" in plan.faults:
         await trio.to_thread.run_sync(faults.cut_first_start)
     await _wait_until_cluster_formed(cluster)
@@ -287,7 +291,7 @@ async def _wait_until_cluster_healed(cluster: Cluster, kept: DurableObjectsClien
         status = await cluster.status()
         reasons, advice = "; ".join(status["reasons"]), "; ".join(status.get("notes", ()))
         complaint = await trio.to_thread.run_sync(faults.owner.follow_status, reasons, advice) or complaint
-        under_replicated, unwanted = kept.find_replica_problems()
+        under_replicated, unwanted = kept.find_replica_problems(status.get("copies", 3))
         if complaint or not under_replicated:
             honest_at = WORLD.now
         elif WORLD.now > honest_at + FALSE_OK_S:
