@@ -13,6 +13,7 @@ from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
 from cluster.errors import Unavailable
 from cluster.limits import MIB
+from cluster.local import unmounted
 from tests.driver import Site, wait
 from tests.driver.drives import assert_has, leave_upload, restart_with, schemes
 from tests.driver.site import hang
@@ -64,6 +65,19 @@ def test_new_mount_points_are_used_only_once_their_drives_are_mounted():
     site.wait_ok()
     assert node_counts(site) == [3, 4]
     assert_has(site, objects)
+
+
+def test_a_new_server_does_not_start_on_a_mount_point_without_its_drive():
+    server = (site := Site()).hosts(1)[0]
+    (bare := server.folder.with_name("bare")).mkdir()
+    for inner in ("", "data"):
+        said = site.run("server", server.folder / inner, bare / inner, code=1)
+        assert f"a drive is mounted at {server.folder}, but none at {bare}" in said
+    assert site.run("server", "--plan", server.folder, bare / "data")
+    unmounted.FSTAB = site.file("fstab", f"# drives\nLABEL=a {server.folder} ext4\nLABEL=b {bare}\\0402 ext4 nofail\n")
+    assert f"lists a drive for {bare} 2, but it is not" in site.run("server", f"{bare} 2/data", code=1)
+    assert site.run("server", "--plan", server.folder)
+    assert not [*bare.iterdir(), *server.folder.glob("**/cluster.toml")]
 
 
 def test_a_working_drive_is_not_removed_in_place_of_the_lost_one():

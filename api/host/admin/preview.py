@@ -13,6 +13,7 @@ from cluster.errors import Refused
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_drives import DiskSpace, describe_server, disk_of_folder, measure_new_drive
 from cluster.local.supervisor import load_supervisor_config, supervisor_pid
+from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices, Server
 from cluster.planner.plan import is_noticeably_better, plan_first_start, plan_growth, plan_improvement
 from cluster.planner.space import usable_bytes_of_server
@@ -48,6 +49,7 @@ def preview_start(paths: Sequence[Path], given: Choices) -> LayoutPreview:
     if not folders.inspect():
         if any(one.scan.nodes for one in folders.folders):
             raise Refused("FolderNotEmpty", "the folders contain data of a cluster, but none has its configuration")
+        refuse_unmounted_drives(paths, given.metadata_drive)
         server = plan_first_start([*map(measure_new_drive, paths)], given).after
         return LayoutPreview.of_server(server, [describe_layout(server)])
     if is_reachable_by_other_hosts(folders.config):

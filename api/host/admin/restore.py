@@ -75,6 +75,7 @@ from cluster.local.setup import decode_host_config_backup
 from cluster.local.sudo import require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, load_supervisor_config
 from cluster.local.takeover import enclosing_minio_folder
+from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.log import log_only_errors
 from cluster.planner.model import Plan, Server
 from cluster.planner.plan import SMALL_RESERVE, plan_restore
@@ -238,6 +239,7 @@ class FullRestore:
             config, count = setup.config, len(setup.config.chunkd)
             choices = decode_choices(origin.secrets.files.get(CHOICES_FILE, b"")) or inferred_choices(config, count)
             old = replace(old, choices=choices, default=default_redundancy(config, count))
+        refuse_unmounted_drives([Path(one.folder) for one in drives])
         return plan_restore(old, drives)
 
     def _initialize_cluster(self, origin: RestoreSource, plan: Plan | None) -> None:

@@ -69,6 +69,7 @@ from cluster.local.server_layout import (
 )
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, refuse_minio_data
+from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
@@ -347,6 +348,7 @@ def _create_cluster(
         )
     if "takeover" not in fields:  # check again for MinIO's data, in case a drive responded too slowly the first time
         refuse_minio_data(folders)
+        refuse_unmounted_drives(folders, choices.metadata_drive)
     drives = [replace(measure_new_drive(one), has_objects=bool(scheme)) for one in folders]
     if scheme:  # MinIO's files are deleted later
         drives = [replace(one, other_bytes=0) for one in drives]
