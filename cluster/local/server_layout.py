@@ -185,12 +185,12 @@ def record_choices(config: Config, choices: Choices) -> None:
 
     Blocks, and raises the errors of `change_layout`.
     """
-    if choices != read_recorded_choices(config):
-        write_file(Path(config.base, CHOICES_FILE), msgspec.json.encode(choices), 0o600)
     if choices.fixed_scheme:
         change_layout(config, lambda old: replace(old, automatic=()))
     elif not read_layout(config).has_automatic_redundancy(config):
         change_layout(config, lambda old: replace(old, automatic=(configured_redundancy_scheme(config),)))
+    if choices != read_recorded_choices(config):
+        write_file(Path(config.base, CHOICES_FILE), msgspec.json.encode(choices), 0o600)
 
 
 def record_changed_default(config: Config, settings: Mapping[str, object]) -> None:

@@ -65,6 +65,8 @@ def explain_unused_drives(server: Server) -> Iterator[str]:
             )
         elif server.is_ssd(one):
             yield f"{one.folder} stores no objects, because this SSD would add little space"
+        else:
+            yield f"{one.folder} stores no objects yet; `trilith disk layout` shows whether a layout with it fits"
 
 
 def describe_plan(plan: Plan) -> str:

@@ -53,6 +53,8 @@ class HealthReports:
         self.is_dispensable = False
         """Whether the other members can probably form a majority without this member and without any member that is out
         of disk space."""
+        self.is_fit_to_lead = True
+        """Whether this member has no fault that calls for another leader."""
         self._successors: set[int] = set()
         self._current: dict[int, MemberReport] = {}  # reports of the other voters that have free space and no backlog
         self._followed_at = self._hand_over_at = -math.inf
@@ -96,8 +98,9 @@ class HealthReports:
         others = (membership.voters & reports.keys()) - behind - {self._slot}
         self._current = {slot: reports[slot] for slot in others if self.check_member_space(slot, reports[slot]) is None}
         self._successors = set(self._current) if own.is_behind else self._successors - behind
+        self.is_fit_to_lead = not self._successors
         # Wait after an election, because the member on the SSD may have given up its leadership in order to leave.
-        if not (self._successors or own.is_on_ssd) and now >= self._followed_at + TRANSFER_INTERVAL_S:
+        if self.is_fit_to_lead and not own.is_on_ssd and now >= self._followed_at + TRANSFER_INTERVAL_S:
             self._successors = {slot for slot, report in self._current.items() if report.is_on_ssd}
 
     def _evaluate_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:

@@ -380,10 +380,11 @@ class ReadyLoop:
         leadership if necessary."""
         self._is_dispensable = reports.is_dispensable
         if self._logic.apply_health_decisions(reports, trio.current_time()):
-            _log.warning(
-                "handing_over",
-                reason="this member is low on space, lagging or not on an SSD, so it transfers its leadership",
-            )
+            if reports.is_fit_to_lead:
+                _log.info("handing_over", reason="this member transfers its leadership to a member on an SSD")
+            else:
+                reason = "this member is low on space or lagging, so it transfers leadership to another member"
+                _log.warning("handing_over", reason=reason)
             self._wake.wake()
 
     def still_lacks_journal_space(self) -> bool:

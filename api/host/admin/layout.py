@@ -128,6 +128,8 @@ def show_layout(config: Config, observer: ActionObserver, *, improves: bool) -> 
     server is stopped.
     """
     _require_running_server(config)
+    if improves and len(server_folders(config.base)) < 2:
+        raise Refused("NotAServer", "a server with one folder has only one layout; start it with additional folders")
     if read_layout(config).is_changing:
         raise Refused("ChangeUnderWay", f"the server is changing its layout; see {status_command(config.base)}")
     plan = plan_improvement(server := read_server(config))
@@ -135,7 +137,7 @@ def show_layout(config: Config, observer: ActionObserver, *, improves: bool) -> 
     if failed := [one.folder for one in server.drives if not one.works]:
         if improves:
             raise Refused("ChangeUnderWay", f"{failed[0]} does not work; replace or remove it first")
-    elif not is_noticeably_better(plan):
+    elif len(server.drives) == 1 or not is_noticeably_better(plan):
         lines.append("no better layout is available for these drives and their content")
     else:
         lines += [f"a better layout is available: {describe_gain(plan)}", *describe_plan(plan).splitlines()]

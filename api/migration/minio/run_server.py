@@ -62,7 +62,6 @@ from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.local.server_drives import measure_new_drive
 from cluster.local.server_layout import (
     change_layout,
-    current_choices,
     inferred_choices,
     read_recorded_choices,
     record_choices,
@@ -247,15 +246,16 @@ def _check_storage_class(config: Config, folders: FolderSet, parity: int) -> Non
 def _record_start_options(config: Config, folders: FolderSet, given: Choices) -> None:
     """Record the choices of the command line and the environment. A newly named metadata drive starts a change of the
     layout."""
-    recorded, drives = read_recorded_choices(config), folders.layout.drives or folders.drive_count
-    layout = change_layout(config, lambda old: replace(old, drives=drives))
-    choices = current_choices(config, layout, recorded or Choices())
-    if recorded is None and choices.scheme and (layout.automatic or not folders.layout.drives):
+    layout, choices = folders.layout, folders.choices
+    drives = layout.drives or folders.drive_count
+    if read_recorded_choices(config) is None and choices.scheme and (layout.automatic or not layout.drives):
         choices = inferred_choices(config, drives)
-    scheme = given.scheme if given.scheme == str(config.copies) and not config.coded else choices.scheme
     if given.metadata_drive not in ("", choices.metadata_drive) and len(folders.folders) > 1:
         change_layout(config, lambda old: replace(old, is_changing=True, target=None))
+    scheme = given.scheme if given.scheme == str(config.copies) and not config.coded else choices.scheme
     record_choices(config, replace(given, scheme=scheme))
+    if not layout.drives:
+        change_layout(config, lambda old: replace(old, drives=drives))
 
 
 def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None) -> dict[str, str]:
