@@ -143,3 +143,15 @@ def test_one_report_that_has_waited_is_no_late_clock() -> None:
     timely, late, other = report("2.1"), report("2.1", wall_ms=-40_000), report("3.1")
     assert weighed(timely, other, late).skew_ms == 0
     assert weighed(timely, other, late, other, late).skew_ms == -40_000
+
+
+def test_a_leader_on_a_hard_drive_hands_over_to_a_healthy_member_on_an_ssd() -> None:
+    def successor(*, own_ssd: bool = False, short: bool = False, led_s: float = TRANSFER_INTERVAL_S) -> int | None:
+        reports, own = HealthReports(1, LIMITS), replace(report("1.1"), is_on_ssd=own_ssd)
+        reports.evaluate(own, SEATS, 0.0, leads=False)
+        reports.add(2, report("2.1"), led_s, 0)
+        reports.add(3, replace(report("3.1", short=short), is_on_ssd=True), led_s, 0)
+        reports.evaluate(own, SEATS, led_s)
+        return reports.choose_next_leader({2: 0, 3: 0}, led_s)
+
+    assert [successor(), successor(own_ssd=True), successor(short=True), successor(led_s=1)] == [3, None, None, None]

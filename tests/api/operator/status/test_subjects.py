@@ -32,9 +32,10 @@ from cluster.identity import Credentials
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
+from cluster.local.server_layout import ServerLayout
 from cluster.sealing import Sealer
 from cluster.waits import ResourcePressure
-from cluster.work_folder import FINDINGS_FILE
+from cluster.work_folder import FINDINGS_FILE, ServerFolder
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
     BackupProgress,
@@ -48,7 +49,7 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.edges import EdgeReport
 from metaraft.protocol.commands.lifecycle import SetLifecycle
-from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
 from tests.api.core.inventory.site import configuration
@@ -477,6 +478,18 @@ async def the_supervisor_finds_an_empty_mount_point(_patch):
     async with watched() as w:
         (run := w.cluster.config.path(w.cluster.config.run)).mkdir(exist_ok=True)
         (run / FINDINGS_FILE).write_text('[["degraded", "the folder /d1 is empty", ["disk", "replace", "chunk-1"]]]')
+        yield w
+
+
+@breaks("layout", "a better layout is available: the objects in weak get 3 copies", "disk layout --improve", "advice")
+async def a_bucket_of_a_server_has_one_copy(patch):
+    folders = [ServerFolder(f"/d{n}", (f"chunk-{n}", f"meta-{n}"), works=True) for n in (1, 2, 3)]
+    for module in ("api.operator.status.layout", "api.operator.admin.disks.server_state"):
+        patch.setattr(f"{module}.server_folders", lambda _base: folders)
+        patch.setattr(f"{module}.read_layout", lambda _config: ServerLayout(3))
+    async with watched() as w:
+        await send(w, "PUT", "/buckets/weak", {})
+        await w.commit(SetScheme("weak", Replicated(1)))
         yield w
 
 
