@@ -96,6 +96,7 @@ class ChunkServer:
             Method.COPY_MANY: self._background.copy_many,
             Method.REPORT: self._handle_corruption_report,
             Method.VERIFY: self._handle_verify,
+            Method.INSPECT: self._handle_inspect,
             Method.NOTE_READ: self._handle_read_report,
             Method.STATUS: self._handle_status,
             Method.WORKER_REPORTS: self._handle_worker_reports,
@@ -214,7 +215,7 @@ class ChunkServer:
 
     async def _handle_corruption_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.ChunkRequest)
-        name = chunk_name(request, body.chunk_id)
+        name, errors = chunk_name(request, body.chunk_id), self._store.health.errors
         if body.background:
             verdict = await self._threads.run_background(
                 self._store.verify_and_quarantine, name, until=partial_deadline(request.deadline, WAIT_SHARE)
@@ -223,6 +224,8 @@ class ChunkServer:
             verdict = await self._threads.write(self._store.verify_and_quarantine, name)
         if verdict == "missing":
             self._store.record_missing_chunk(name)
+        if verdict == "bad" and self._store.health.errors > errors:  # the replica was not in the quarantine before
+            _log.warning("corruption_found", chunk=name[1].hex(), space=name[0])
         if verdict != "good":
             _log.warning(
                 "replica_reported", chunk=name[1].hex(), space=name[0], verdict=verdict, peer=request.peer.name
@@ -234,10 +237,21 @@ class ChunkServer:
         check_disk_id(self._node, self._store, body.disk_id)
         return _encode(messages.Verdicts(tuple(await self._verifier.verify(chunk_names(request, body.ids)))))
 
-    async def _handle_read_report(self, request: Request) -> bytes:
+    async def _handle_inspect(self, request: Request) -> bytes:
         body = decode_request(request, messages.VerifyRequest)
         check_disk_id(self._node, self._store, body.disk_id)
+        names = chunk_names(request, body.ids)
+        verdicts = await self._verifier.verify(names)
+        for name, verdict in zip(names, verdicts, strict=False):
+            if verdict == "missing":
+                self._store.record_missing_chunk(name)
+        return _encode(await self._threads.read(lambda: [*map(self._store.locate_replica, names, verdicts)]))
+
+    async def _handle_read_report(self, request: Request) -> bytes:
+        body = decode_request(request, messages.ReadReport)
+        check_disk_id(self._node, self._store, body.disk_id)
         self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids))
+        self._verifier.queue_spot_checks(chunk_names(request, body.spot_checks))
         return b""
 
     async def _handle_under_replicated_report(self, request: Request) -> bytes:

@@ -84,7 +84,8 @@ def test_the_command_of_the_status_takes_out_a_drive_that_is_lost():
     restart_with(site, site.servers[0].drives[1:])
     [problem] = wait(lambda: site.status()["reasons"], lambda found: len(found) == 1 and "are served" in found[0])
     site.follow(finding=site.problem("none of the given folders", "disk remove"))
-    site.wait_ok()
+    # The stripe from before the rewrite lacks a fragment until garbage collection has released it and a scan has run.
+    wait(lambda: site.status()["reasons"], lambda reasons: not reasons, timeout_s=240)
     assert "no data is at risk" in problem
     assert [len(site.status()[kind]) for kind in ("members", "chunkds")] == [3, 3]
     assert_has(site, objects)
@@ -192,6 +193,8 @@ def test_a_refill_advises_nothing_that_the_server_does_itself():
     assert "trilith member" not in server.running.said
     with site.stopped():
         server.drives[2].erase()
+    # The disk that was refilled before counts as down until the API process has read its new id from the metadata.
+    wait(site.status, lambda facts: facts.get("protection") and "chunk-2 is" not in str(facts["reasons"]), pause_s=0.2)
     readings = [found for found, _ in readings_until_ok(site) if "is rebuilding the data on" in str(found)]
     assert readings
     assert not {one["command"] for found in readings for one in found} - {""}

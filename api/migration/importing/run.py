@@ -14,6 +14,7 @@ import msgspec
 from api.client.endpoint import ConnectionSettings
 from api.client.http import decode
 from api.client.paths import bucket_path
+from api.client.ports import fetch_ports_document
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.importing.buckets import NEW_IDS_NOTICE, Import, SourceRemover, compare_listings, is_fatal_for_import
@@ -52,7 +53,7 @@ class Options:
     * `jobs` is the number of objects that are copied concurrently.
     * `small_jobs` is the corresponding number for small objects, whose concurrent writes share metadata syncs.
     * `follows` deletes what the source deletes, and allows passes that compare only the changed keys.
-    * `tags` and `opaque_etags` are described in `Import`.
+    * `tags`, `opaque_etags` and `allow_public` are described in `Import`.
     * `record` is a folder for the import record, instead of the user's state folder.
     * `progress` is called with a progress line every `progress_s` seconds.
     """
@@ -62,6 +63,7 @@ class Options:
     follows: bool = False
     tags: bool = False
     opaque_etags: bool = False
+    allow_public: bool = False
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
@@ -182,6 +184,8 @@ def open_import(
     with contextlib.ExitStack() as stack:
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
         record = stack.enter_context(ImportRecord(source.name, access.endpoint, options.record))
+        if options.record is None and (ports := fetch_ports_document(access)) is not None:
+            record.record_cluster_id(ports.cluster_id)  # lets a rollback delete what this cluster has imported
         names = _resolve_bucket_names(reader, buckets)
         workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
         stack.callback(workers.close)
@@ -199,6 +203,7 @@ def open_import(
             deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
+            allow_public=options.allow_public,
             mover=options.mover,
         )
 

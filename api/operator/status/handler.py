@@ -20,9 +20,9 @@ from api.core.data.nodes import Nodes
 from api.core.data.space import METADATA_SHARE
 from api.core.data.worker_reports import read_workers
 from api.core.kms.problems import KeyHealthChecker
-from api.operator.adapter import NO_STORE
 from api.operator.growth import GrowthTracker
 from api.operator.process import ApiProcessState
+from api.operator.request import NO_STORE
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
     backups,
@@ -225,6 +225,7 @@ class StatusReader:
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
             host.needed = "" if host.state == "down" else stopping.why_host_is_needed(survey, host)
+        classes.limit_tolerance_to_proven_losses(facts)
         report_growth(self._growth, facts, reports["disks"])
         for cause, names in group_by(facts.unknown, causes.__getitem__).items():
             overall.add(
@@ -372,7 +373,10 @@ def _add_findings_and_derive_state(facts: StatusFacts, findings: list[Finding]) 
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
     if facts.protection is not None and any(DRIVE_LOSS_NOT_TOLERATED_YET in one.text for one in findings):
         later = ", once the work in progress has finished"
-        facts.protection.summary = [line + later * line.startswith("survives") for line in facts.protection.summary]
+        facts.protection.summary = [
+            line.partition(", once ")[0] + later if line.startswith("survives") else line
+            for line in facts.protection.summary
+        ]
     problems = [one for one in facts.findings if one.is_problem]
     facts.reasons = [one.text_with_command + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
     facts.notes = [one.text_with_command for one in facts.findings if not one.is_problem]

@@ -1,12 +1,12 @@
-"""The handler for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
+"""REST routes for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
 transaction step."""
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from msgspec import UNSET
+from quart import Blueprint
 
-from api.core.access.authorizer import Authorizer
 from api.core.encryption.choice import EncryptionChoice
 from api.core.operations.names import decode_key
 from api.core.operations.transactions.permissions import StepAuthorizer
@@ -31,11 +31,12 @@ from api.core.operations.values import (
     committed_version_id,
     parse_upload_id,
 )
-from api.protocols.rest.bodies import json_response, read_small_body
+from api.protocols.rest.bodies import json_response
 from api.protocols.rest.errors import error_code
-from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, expected_digests, parse_object_metadata
-from api.protocols.rest.request import RestRequest
+from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, parse_object_metadata
+from api.protocols.rest.request import request, services
 from api.protocols.rest.transactions_schema import (
+    PATH,
     AnyOperation,
     CheckOperation,
     CopyOperation,
@@ -49,14 +50,14 @@ from api.protocols.rest.transactions_schema import (
     Transaction,
     TransactionDone,
 )
+from api.protocols.rest.unsupported_headers import refuse_headers
 from api.runtime.http.conditions import parse_entity_tags
-from api.runtime.http.digests import Digester
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from api.runtime.http.storage_classes import STORAGE_CLASS, requested_storage_class
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from api.runtime.http.timestamps import iso_time
 from api.runtime.http.version_ids import parse_version, selector_version_id
-from api.runtime.openapi.operations import described
+from api.runtime.openapi.operations import ANY_KEY, described
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 from cluster.text import decode_json
@@ -65,83 +66,57 @@ from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.results import ObjectDone
 
-_PER_OPERATION_HEADERS = (
-    "if-",
-    "x-amz-acl",
-    "x-amz-expected-bucket-owner",
-    "x-amz-grant-",
-    "x-amz-meta-",
-    "x-amz-server-side-encryption",
-    "x-amz-storage-class",
-    "x-amz-tagging",
-)
-"""The prefixes of the headers that a transaction request must not have, because a client may wrongly expect them to
-apply to its operations."""
+_PER_OPERATION_HEADERS = ("x-amz-server-side-encryption*", STORAGE_CLASS)
+"""The headers that other routes accept, but that a client may wrongly expect to apply to all operations."""
+
+blueprint = Blueprint("transactions", __name__)
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionHandler:
-    """The REST handler that runs a transaction."""
+@blueprint.post(PATH)
+@described(action=ANY_KEY, body=Transaction, returns=TransactionDone)
+async def run_transaction() -> Response:
+    """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
+    error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
+    Version 4 is accepted too."""
+    operations = await _read_operations()
+    steps: list[Step] = []
+    notes = [RequestLogFields() for _ in operations]
+    code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
+    try:
+        for number, operation in enumerate(operations):
+            with attribute_errors_to_step(number):
+                steps.append(operation_to_step(operation, services.config.limits))
+        done = await Transactions(services.operations).run(
+            steps, StepAuthorizer(services.authorizer, request.context), request.call, notes
+        )
+        code = ""
+    except TrilithError as error:
+        code = error_code(error)
+        if (failed := failed_step_number(error)) is not None:
+            error.message = f"operation {failed} ({_describe_operation(operations[failed])}): {error.message}"
+        raise
+    finally:
+        request.call.notes.objects = [
+            note for one in zip(steps, notes, strict=False) for note in _audit_records(*one, code)
+        ]
+    results = [_operation_result(*one) for one in zip(operations, steps, done.results, strict=True)]
+    return json_response(200, TransactionDone(iso_time(done.time_ms), results))
 
-    transactions: Transactions
-    authorizer: Authorizer
-    limits: Limits
 
-    @described("run_transaction", body=Transaction, returns=TransactionDone)
-    async def post(self, request: RestRequest) -> Response:
-        """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
-        error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
-        Version 4 is accepted too."""
-        operations = await self._read_operations(request)
-        steps: list[Step] = []
-        notes = [RequestLogFields() for _ in operations]
-        code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
-        try:
-            for number, operation in enumerate(operations):
-                with attribute_errors_to_step(number):
-                    steps.append(operation_to_step(operation, self.limits))
-            done = await self.transactions.run(
-                steps, StepAuthorizer(self.authorizer, request.context), request.call, notes
-            )
-            code = ""
-        except TrilithError as error:
-            code = error_code(error)
-            if (failed := failed_step_number(error)) is not None:
-                error.message = f"operation {failed} ({_describe_operation(operations[failed])}): {error.message}"
-            raise
-        finally:
-            request.call.notes.objects = [
-                note for one in zip(steps, notes, strict=False) for note in _audit_records(*one, code)
-            ]
-        results = [_operation_result(*one) for one in zip(operations, steps, done.results, strict=True)]
-        return json_response(200, TransactionDone(iso_time(done.time_ms), results))
-
-    async def _read_operations(self, request: RestRequest) -> list[AnyOperation]:
-        for name in request.headers:
-            if name.startswith(_PER_OPERATION_HEADERS):
-                raise Refused(
-                    "InvalidHeader",
-                    f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual "
-                    "operations",
-                )
-        expected = expected_digests(request.headers)
-        body = await read_small_body(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
-        # Use the HTTP request's deadline, which was extended if reading the body had to wait for memory.
-        request.call.deadline = max(request.call.deadline, request.http.deadline)
-        if expected.values:
-            digester = Digester(expected.values)
-            digester.update(body)
-            digester.digests().check(expected)
-        try:
-            operations = decode_json(body, Transaction).operations
-        except ValueError as error:
-            raise Refused("MalformedJSON", f"the request body is not valid JSON for a transaction ({error})") from None
-        if not operations:
-            raise Refused("InvalidArgument", "a transaction must have at least one operation")
-        if len(operations) > OPERATIONS_MAX:
-            message = f"a transaction may have at most {OPERATIONS_MAX} operations, not {len(operations)}"
-            raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
-        return operations
+async def _read_operations() -> list[AnyOperation]:
+    reason = "is not allowed in a transaction; use the fields of the individual operations"
+    refuse_headers(request.message.headers, _PER_OPERATION_HEADERS, reason)
+    body = await request.read_body(services.config.limits.transaction_bytes_max, "transaction_bytes_max")
+    try:
+        operations = decode_json(body, Transaction).operations
+    except ValueError as error:
+        raise Refused("MalformedJSON", f"the request body is not valid JSON for a transaction ({error})") from None
+    if not operations:
+        raise Refused("InvalidArgument", "a transaction must have at least one operation")
+    if len(operations) > OPERATIONS_MAX:
+        message = f"a transaction may have at most {OPERATIONS_MAX} operations, not {len(operations)}"
+        raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
+    return operations
 
 
 def _operation_name(operation: AnyOperation) -> str:
@@ -258,7 +233,7 @@ def _parse_metadata(operation: PutOperation | CopyOperation, limits: Limits) -> 
             )
         headers[METADATA_PREFIX + name.lower()] = value
     described = parse_object_metadata(
-        {name: _validate_header_value(name, value) for name, value in headers.items()}, limits
+        {name: _validate_header_value(name, value) for name, value in headers.items()}, limits, operation.key
     )
     return replace(described, tags=check_tags(operation.tags or {}, OBJECT_TAGS_MAX))
 

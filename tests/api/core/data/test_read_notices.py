@@ -2,6 +2,8 @@
 
 import time
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -11,7 +13,7 @@ from api.core.data import read_notices
 from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol.messages import IDS_MAX
 from cluster.errors import Refused
-from cluster.limits import KIB, MIB
+from cluster.limits import KIB, MIB, Timings
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import settled
 from tests.polling import until
@@ -26,7 +28,7 @@ def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.exhaustive
 async def test_all_damaged_files_of_a_disk_are_repaired_after_their_objects_were_read(tmp_path: Path) -> None:
     sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
-    async with running_operations(tmp_path, verify_after_read_age_s=0) as o:
+    async with running_operations(tmp_path) as o:
         o.disks.nursery.start_soon(o.disks.reader.read_notifier.run)
         contents = {f"k{number}": random_bytes(size) for number, size in enumerate(sizes)}
         for key, data in contents.items():
@@ -53,37 +55,58 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
 ) -> None:
     async with running_operations(tmp_path) as o:
         old, new, _ = o.disks.clients
-        sent: list[int] = []
+        sent: list[tuple[int, int]] = []
 
         async def refuse(*_: object, **__: object) -> None:
             raise Refused("NoSuchMethod", "")
 
-        async def count(ids: list[bytes], **_: object) -> None:
-            sent.append(len(ids))
+        async def count(ids: list[bytes], *, spot_checks: list[bytes], **_: object) -> None:
+            sent.append((len(ids), len(spot_checks)))
             await trio.lowlevel.checkpoint()
 
         monkeypatch.setattr(old, "report_chunk_reads", refuse)
         monkeypatch.setattr(new, "report_chunk_reads", count)
+        await o.put("k", b"")
+        version = replace((await o.find("k")).version, created_ms=0)
+        monkeypatch.setattr(read_notices, "BUSY_READS", 2 * IDS_MAX)
         notes = o.disks.reader.read_notifier
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):
             for number in range(IDS_MAX + 10):
-                notes.add(1, number.to_bytes(32), (old.disk_id, new.disk_id))
+                notes.add(version, 1, number.to_bytes(32), (old.disk_id, new.disk_id))
             await until(lambda calls=calls: len(sent) == calls)
-        assert sent == [IDS_MAX] * 2
+        assert sent == [(IDS_MAX, read_notices.SPOT_CHECKS_MAX)] * 2
 
 
-@pytest.mark.parametrize("size", [5 * KIB, 300 * KIB])
-async def test_a_version_that_was_just_written_is_not_verified_again(tmp_path, monkeypatch, size):
+async def test_a_read_of_a_recently_written_version_requests_only_a_spot_check(tmp_path, monkeypatch):
     async with running_operations(tmp_path) as o:
-        noted = []
-        monkeypatch.setattr(
-            o.disks.reader.read_notifier, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id)
-        )
-        await o.put("k", random_bytes(size))
+        reports = []
+
+        async def record(ids: list[bytes], *, spot_checks: list[bytes], **_: object) -> None:
+            reports.append((ids, spot_checks))
+            await trio.lowlevel.checkpoint()
+
+        monkeypatch.setattr(o.disks.clients[0], "report_chunk_reads", record)
+        o.disks.nursery.start_soon(o.disks.reader.read_notifier.run)
+        await o.put("k", random_bytes(5 * KIB))
+        await settled(o)
         found = await o.find("k")
-        for age_s, is_noted in ((0, False), (400, False), (601, True), (-3600, True)):
-            noted.clear()
+        for age_s, is_young in ((0, True), (400, True), (601, False), (-3600, False)):
             version = replace(found.version, created_ms=int((time.time() - age_s) * 1000))
             await o.content(replace(found, version=version))
-            assert noted == [*found.holders] * is_noted
+            await until(lambda: reports)
+            assert reports.pop() == ([] if is_young else [*found.holders], [*found.holders])
+
+
+async def test_spot_checks_pause_under_sustained_load_and_resume_after_it(autojump_clock):
+    node = SimpleNamespace(disk_id=b"disk", report_chunk_reads=AsyncMock())
+    notifier = read_notices.VerifyAfterReadNotifier(SimpleNamespace(responding_daemons=lambda: [node]), Timings())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(notifier.run)
+        for reads in (100, 101, 102, 3, 0, 103):
+            for number in range(reads):
+                notifier.add(SimpleNamespace(written_ms=0), 1, number.to_bytes(32), (node.disk_id,))
+            await trio.sleep(1.1 * read_notices.INTERVAL_S)
+        nursery.cancel_scope.cancel()
+    sent = [(len(call.args[0]), len(call.kwargs["spot_checks"])) for call in node.report_chunk_reads.call_args_list]
+    assert sent == [(100, 100), (101, 0), (102, 0), (3, 3), (103, 103)]
