@@ -14,11 +14,13 @@ _FILE = f"{RUN_NAME}/drive-change.json"
 class ChangeWait(msgspec.Struct, frozen=True):
     """What the addition or removal of drives is waiting for, as a phrase that follows "waiting for".
 
-    If only the operator can end the wait, `words` are the arguments of the `trilith` command that ends it.
+    `needs_operator` means that the wait may not end automatically. `words` are the arguments of any `trilith` command
+    that ends it.
     """
 
     text: str = ""
     words: tuple[str, ...] = ()
+    needs_operator: bool = False
 
 
 def record_change_wait(base: str | Path, wait: ChangeWait) -> None:

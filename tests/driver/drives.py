@@ -29,4 +29,5 @@ def assert_has(site, objects):
 
 def leave_upload(site, key="film"):
     upload = re.search(rb"<UploadId>(.*)</UploadId>", site.http.s3("POST", f"/files/{key}?uploads=").body)[1].decode()
-    assert site.http.s3("PUT", f"/files/{key}?partNumber=1&uploadId={upload}", random_bytes(2 * MIB)).status == 200
+    part = site.http.s3("PUT", f"/files/{key}?partNumber=1&uploadId={upload}", random_bytes(2 * MIB))
+    return upload, part.headers["etag"]

@@ -217,3 +217,27 @@ def test_a_cancelled_replacement_releases_the_drive(then):
     site.wait_ok()
     assert node_counts(site) == [3, 4]
     assert_has(site, objects)
+
+
+@pytest.mark.parametrize("drives", [3, 4])
+def test_a_removal_moves_the_versions_of_snapshots_and_moves_or_names_shared_parts(drives):
+    site, objects = start(drives)
+    upload, etag = leave_upload(site)
+    parts = (
+        f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
+    )
+    assert site.http.s3("POST", f"/files/film?uploadId={upload}", parts.encode()).status == 200
+    site.run("bucket", "add", "copies")
+    assert site.http.s3("PUT", "/copies/film", headers={"x-amz-copy-source": "/files/film"}).status == 200
+    site.run("bucket", "add", "past")
+    site.put("old", 2 * MIB, "past")
+    site.run("bucket", "snapshot", "past", "before")
+    site.http.s3("DELETE", "/past/old")
+    removal = site.servers[0].begin("disk", "remove", folders(site)[1], "--yes")
+    if drives == 3:
+        removal.wait_for("objects that need more than 2 drives .*: 'files/film', 'copies/film'")
+        for bucket in ("files", "copies"):
+            site.http.s3("PUT", f"/{bucket}/film", site.http.s3("GET", f"/{bucket}/film").body)
+    removal.finish()
+    site.wait_ok()
+    assert_has(site, objects | {"film": site.http.s3("GET", "/copies/film").body})

@@ -15,6 +15,7 @@ Rules:
 """
 
 import shutil
+import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from copy import replace
 from functools import partial
@@ -34,7 +35,7 @@ from api.core.data.coding.bucket_schemes import (
 from api.core.data.space import disks_in_use
 from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
 from api.host.admin.layout import ensure_target, plan_without_nodes, record_new_drive
-from api.host.admin.reshape_waits import find_conversion_wait, find_upload_wait
+from api.host.admin.reshape_waits import find_conversion_wait, find_drain_wait, find_upload_wait
 from api.host.admin.voters import add_member, remove_member
 from api.host.background import wait_until
 from api.host.folders.folder import CANCELLED_FILE
@@ -137,6 +138,8 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
             return True
         wait = _advance_conversion_and_drain(config, target, len(staying), layout.leaving)
         record_change_wait(config.base, wait or ChangeWait())
+        if wait is not None and wait.needs_operator:  # such a wait may last for days, and finding it takes a scan
+            time.sleep(PROGRESS_INTERVAL_S)
         return wait is None
 
     def finish(now: ServerLayout) -> ServerLayout:
@@ -501,9 +504,8 @@ def _advance_conversion_and_drain(
         change_disk(_reload_config(config), one.name, DiskRemoval())
     if wait or not left:
         return wait
-    chunks = plural(sum(one.report.chunks for one in left), "chunk")
-    uploads = _run_admin_action_quietly(config, partial(find_upload_wait, drives=drives))
-    return uploads or ChangeWait(f"{chunks} to move to the other drives")
+    disk_ids, chunks = tuple(one.disk.disk_id for one in left if one.disk), sum(one.report.chunks for one in left)
+    return _run_admin_action_quietly(config, lambda admin: find_drain_wait(admin, disk_ids, chunks, drives))
 
 
 async def _convert_buckets(target: LayoutTarget, admin: Admin) -> ChangeWait | None:

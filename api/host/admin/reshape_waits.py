@@ -1,16 +1,21 @@
 """Finds out what the conversion of a server's buckets, or the drain of one of its disks, is waiting for."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
+from api.core.data.chunk_rows import ChunkKey
 from api.core.operations.values import format_upload_id
 from api.operator.admin.action import Admin
+from api.operator.admin.check.trace import find_referencing_objects
+from api.runtime.workers.throttle import throttled
 from cluster.errors import suppress_refused
 from cluster.local.change_waits import ChangeWait
+from cluster.text import plural
 from metaraft.protocol.model import ErasureCoded
+from metaraft.protocol.queries.chunks import ChunkReferences, ListChunks
 from metaraft.protocol.queries.rewrites import ListRewrites
 from metaraft.protocol.queries.uploads import ListParts, ListStaleUploads
 
-UPLOADS_NAMED_MAX = 3
+NAMES_MAX = 3
 
 _ANY_TIME_MS = 2**63 - 1
 
@@ -25,12 +30,38 @@ async def find_conversion_wait(admin: Admin, buckets: Collection[str]) -> Change
         return None
     if space.paused:
         return ChangeWait(
-            "the restored cluster to be resumed, because it rewrites no objects while paused", ("resume",)
+            "the restored cluster to be resumed, because it rewrites no objects while paused",
+            ("resume",),
+            needs_operator=True,
         )
     for name in names:
         if reason := queued[name].obstacle or (queued[name].failed and queued[name].failure):
             return ChangeWait(f"the rewrite of the bucket {name}, which is blocked: {reason!r}")
     return ChangeWait("the objects to be rewritten")
+
+
+async def find_drain_wait(admin: Admin, disk_ids: tuple[bytes, ...], chunks: int, drives: int) -> ChangeWait:
+    """Return what the drain of some disks is waiting for. They have `chunks` left, and `drives` drives remain. Call
+    this after the buckets are converted."""
+    if wait := await find_upload_wait(admin, drives):
+        return wait
+    stuck: set[ChunkKey] = set()
+    async for page in admin.meta.pages(ListChunks(disks=disk_ids), throttled):
+        if page.chunks:
+            stuck = {one.row_id for one in page.chunks if one.scheme.disks > drives and not one.scheme.pool}
+            break
+    # The parts that objects in several buckets share keep their highest number of copies.
+    names: list[str] = []
+
+    def record_object(one: ChunkReferences, _: object) -> None:
+        if len(names) <= NAMES_MAX:
+            names.append(f"{one.bucket}/{one.key}")
+
+    await find_referencing_objects(admin.meta, stuck, record_object)
+    if not names:
+        return ChangeWait(f"{plural(chunks, 'chunk')} to move to the other drives")
+    text = f"objects that need more than {plural(drives, 'drive')} to be uploaded again or deleted"
+    return ChangeWait(f"{text}: {_join_object_names(names)}", needs_operator=True)
 
 
 async def find_upload_wait(admin: Admin, drives: int) -> ChangeWait | None:
@@ -41,19 +72,23 @@ async def find_upload_wait(admin: Admin, drives: int) -> ChangeWait | None:
     found: list[tuple[str, str, bytes]] = []
     async for page in admin.meta.pages(ListStaleUploads(_ANY_TIME_MS)):
         for upload in page.uploads:
-            if len(found) <= UPLOADS_NAMED_MAX and await _needs_more_drives(admin, *upload, drives):
+            if len(found) <= NAMES_MAX and await _needs_more_drives(admin, *upload, drives):
                 found.append(upload)
-        if len(found) > UPLOADS_NAMED_MAX:
+        if len(found) > NAMES_MAX:
             break
     if not found:
         return None
-    names = ", ".join(repr(f"{bucket}/{key}") for bucket, key, _ in found[:UPLOADS_NAMED_MAX])
-    names += " and others" * (len(found) > UPLOADS_NAMED_MAX)
+    names = _join_object_names([f"{bucket}/{key}" for bucket, key, _ in found])
     bucket, key, upload_id = found[0]
     return ChangeWait(
         f"unfinished multipart uploads to be completed or aborted: {names}",
         ("uploads", "remove", "--", bucket, key, format_upload_id(upload_id)),
+        needs_operator=True,
     )
+
+
+def _join_object_names(names: Sequence[str]) -> str:
+    return ", ".join(map(repr, names[:NAMES_MAX])) + " and others" * (len(names) > NAMES_MAX)
 
 
 async def _needs_more_drives(admin: Admin, bucket: str, key: str, upload_id: bytes, drives: int) -> bool:

@@ -25,7 +25,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
             waits_for=tuple(_describe_waits(survey, one, wait)) if one.progress else (),
             cancel=one.cancel,
         )
-        if wait.words:  # a separate problem, because it needs the operator and so must send an alert
+        if wait.needs_operator:  # a separate problem, because progress sends no alert
             report.add("degraded", f"the change of the drives is waiting for {wait.text}", *wait.words)
 
 
