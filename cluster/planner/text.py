@@ -115,7 +115,7 @@ def describe_steps(plan: Plan) -> Iterator[str]:
 def _role(drive: Drive) -> str:
     metadata = "metadata" + f" ({drive.members} members)" * (drive.members > 1)
     roles = ["objects"] * drive.has_objects + ["draining, or in a storage class"] * drive.is_reserved
-    text = " and ".join(roles + [metadata] * bool(drive.members)) or "not used"
+    text = " and ".join(roles + [metadata] * bool(drive.members)) or "no objects"
     return text if drive.works else f"{text}; does not work"
 
 

@@ -118,6 +118,7 @@ def test_three_new_ssds_take_over_all_members():
     objects = start(site := new_nas(a=80, b=80, c=80))
     add_drives(site, ssd1=5, ssd2=5, ssd3=5)
     assert [len([*one.glob("meta-?")]) for one in folders(site)] == [0, 0, 0, 1, 1, 1]
+    assert not advice(site)
     assert_has(site, objects)
 
 
@@ -154,7 +155,7 @@ def test_a_drive_that_would_lower_the_space_is_used_only_at_the_owners_request()
     restart_with(site, [*site.servers[0].drives, small])
     site.servers[0].running.wait_for(reason)
     site.wait_ok()
-    assert (schemes(site, "files"), reason in advice(site)[0]["text"]) == ([1], True)
+    assert (schemes(site, "files"), reason in wait(lambda: advice(site))[0]["text"]) == ([1], True)
     site.run("settings", "set", "copies=2")
     site.run("disk", "layout", "--improve")
     wait(lambda: schemes(site, "files") == [2] and len(replicas_below(small.folder)) == len(objects))

@@ -1,6 +1,7 @@
 """Prints the layout of a running server."""
 
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
@@ -18,15 +19,16 @@ from cluster.planner.text import describe_layout
 _DISCOVERY_POLLS = 10  # one per second; an API process needs two or three seconds to discover a new disk
 
 
-def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints) -> None:
+def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints, expected: Collection[str] = ()) -> None:
     """Print the roles of a server's drives, its usable space and its protection. Blocks; call it in a thread.
 
     Prints nothing during a change of the layout, or if other hosts share the data, because the figures would be wrong.
+    Waits briefly for the `expected` nodes, which have just been added.
     """
     if folders.needs_layout_change or is_reachable_by_other_hosts(config):
         return
     with suppress(TrilithError, OSError):  # the server must start even without this report
-        facts = _read_status(folders, config, endpoints)
+        facts = _read_status(config, endpoints, {node.name for node in folders.config.chunkd if node.name in expected})
         in_classes = {name for one in facts.get("classes", ())[1:] if not one["shares_disks"] for name in one["disks"]}
         disks = {
             one["name"]: DiskSpace(
@@ -42,13 +44,13 @@ def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints) -> No
             print_message(describe_layout(server))
 
 
-def _read_status(folders: FolderSet, config: Config, endpoints: Endpoints) -> dict[str, Any]:
-    """Return the status, once it lists all disks."""
+def _read_status(config: Config, endpoints: Endpoints, disks: set[str]) -> dict[str, Any]:
+    """Return the status, once the `disks` are up in it."""
     with Client(local_root_connection_settings(config, endpoints.operator), attempts=1) as client:
-        for _ in range(_DISCOVERY_POLLS):
+        polls = 0
+        while True:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
-            listed = {one["name"] for one in facts["chunkds"] if one["state"] != "starting"}
-            if listed.issuperset(node.name for node in folders.config.chunkd):
-                break
+            up = {one["name"] for one in facts["chunkds"] if one["up"] and one["state"] != "starting"}
+            if disks <= up or (polls := polls + 1) == _DISCOVERY_POLLS:
+                return facts
             time.sleep(1)
-    return facts

@@ -455,9 +455,10 @@ class FolderMonitor:
             # it.
             self._reshape_error = str(error) if self._failures[_RESHAPE_KEY] > 1 else ""
         else:
+            added = [name for one in self._added_folders for name in self._node_names_in_folder(one)]
             self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
             await trio.to_thread.run_sync(
-                print_layout, self._folders, self._config, self._supervisor.endpoints, abandon_on_cancel=True
+                print_layout, self._folders, self._config, self._supervisor.endpoints, added, abandon_on_cancel=True
             )
         self._supervisor.changed.set()
 

@@ -1,6 +1,7 @@
 """The status section that says when a better layout is available for the drives of `trilith server`."""
 
 from copy import replace
+from pathlib import Path
 
 import trio
 
@@ -8,6 +9,7 @@ from api.core.data.coding.bucket_schemes import redundancy_of_scheme
 from api.operator.admin.disks.server_state import read_bucket_usage, read_server_drives
 from api.operator.status.codings import CACHE_S_PER_BUCKET, read_redundancy_schemes_in_use
 from api.operator.status.report import SectionReport, StatusInputs
+from cluster.config import FILE_NAME, load
 from cluster.local.server_layout import read_layout
 from cluster.planner.model import BucketUsage
 from cluster.planner.plan import is_noticeably_better, plan_improvement
@@ -20,7 +22,11 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Recommend a better layout, or else explain the drives that store no objects."""
     if len(folders := server_folders(survey.config.base)) < 2 or len(survey.facts.hosts) != 1:
         return
-    layout, server = read_layout(survey.config), read_server_drives(survey.config, space, survey.statuses)
+    config = survey.config
+    # This process keeps the configuration of its start, which lacks the nodes that the server has added since.
+    if {name for one in folders for name in one.nodes} != {node.name for node in (*config.member, *config.chunkd)}:
+        config = load(Path(config.base, FILE_NAME))
+    layout, server = read_layout(config), read_server_drives(config, space, survey.statuses)
     if layout.is_changing or layout.drives < len(folders) or not all(one.works for one in server.drives):
         return
     # Most servers have nothing to improve, which their schemes alone show.

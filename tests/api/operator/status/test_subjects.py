@@ -490,7 +490,7 @@ async def the_supervisor_finds_an_empty_mount_point(_patch):
 
 @breaks("layout", "a better layout is available: the objects in weak get 3 copies", "disk layout --improve", "advice")
 async def a_bucket_of_a_server_has_one_copy(patch):
-    folders = [ServerFolder(f"/d{n}", (f"chunk-{n}", f"meta-{n}"), works=True) for n in (1, 2, 3)]
+    folders = [ServerFolder(f"/d{n}", (f"chunk-{n}", *["meta-1"] * (n == 1)), works=True) for n in (1, 2, 3)]
     for module in ("api.operator.status.layout", "api.operator.admin.disks.server_state"):
         patch.setattr(f"{module}.server_folders", lambda _base: folders)
         patch.setattr(f"{module}.read_layout", lambda _config: ServerLayout(3))
