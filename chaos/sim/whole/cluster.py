@@ -120,6 +120,7 @@ class Cluster:
         self.seed, self.layout, self.transcript = seed, layout, transcript
         self.drives_needed = 1
         """The number of drives that the schemes need which the clients have chosen for their buckets."""
+        self.has_unequal_drives = False
         self.erasures = 0
         """How often the contents of a drive have been replaced."""
         self.begin_status_check: Callable[[], Callable[[Mapping[str, Any]], object]] = lambda: do_nothing
@@ -149,6 +150,7 @@ class Cluster:
 
     def make_drives_unequal(self, drives: list[Drive], sizes_gib: Sequence[int] = DRIVE_SIZES_GIB) -> None:
         """Give the drives random sizes. Other programs use a tenth of some of them."""
+        self.has_unequal_drives = True
         rng = Random(f"{self.seed} sizes of {drives[0].folder.name}")
         for drive in drives:
             drive.total_bytes = rng.choice(sizes_gib) << 30

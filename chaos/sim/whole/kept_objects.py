@@ -5,6 +5,7 @@ The client also writes objects that it deletes immediately, so that packs need c
 """
 
 import itertools
+import json
 import os
 from collections import defaultdict
 from random import Random
@@ -115,6 +116,13 @@ class DurableObjectsClient:
             if not await self._read_and_verify_object(path):
                 self._cluster.transcript.finish_seed(f"durability: {path} cannot be read")
 
+    async def read_copies(self) -> int:
+        """Return the number of copies that the bucket keeps of a small object, or 1 if the server does not respond."""
+        if (response := await self._send("GET", f"/buckets/{BUCKET}", s3=False)).status != 200:
+            return 1
+        bucket = json.loads(response.body)
+        return int(bucket["coded"].partition("+")[2]) + 1 if bucket.get("coded") else int(bucket["copies"])
+
     def find_replica_problems(self, copies: int = 3) -> tuple[str, str]:
         """Inspect the replicas on all drives, and return two problem descriptions, each empty if there is no such
         problem.
@@ -155,10 +163,12 @@ class DurableObjectsClient:
             )
         return response.status == 200
 
-    async def _send(self, method: str, path: str, body: bytes = b"", api: int | None = None) -> Response:
-        """Send an S3 request, and return the response. Its status is 0 if the connection failed."""
+    async def _send(
+        self, method: str, path: str, body: bytes = b"", api: int | None = None, *, s3: bool = True
+    ) -> Response:
+        """Send an S3 or a REST request, and return the response. Its status is 0 if the connection failed."""
         access = self._cluster.access(api=self._rng.randrange(3) if api is None else api)
-        connection = Connection(access, timeout_s=3, s3=True)
+        connection = Connection(access, timeout_s=3, s3=s3)
         try:
             return await connection.request(method, path, body=body)
         except ConnectionFailed:

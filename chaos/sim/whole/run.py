@@ -291,7 +291,9 @@ async def _wait_until_cluster_healed(cluster: Cluster, kept: DurableObjectsClien
         status = await cluster.status()
         reasons, advice = "; ".join(status["reasons"]), "; ".join(status.get("notes", ()))
         complaint = await trio.to_thread.run_sync(faults.owner.follow_status, reasons, advice) or complaint
-        under_replicated, unwanted = kept.find_replica_problems(status.get("copies", 3))
+        under_replicated, unwanted = kept.find_replica_problems(
+            await kept.read_copies() if cluster.has_unequal_drives else 3
+        )
         if complaint or not under_replicated:
             honest_at = WORLD.now
         elif WORLD.now > honest_at + FALSE_OK_S:
