@@ -215,9 +215,9 @@ def test_the_coding_follows_a_replacement_of_another_size():
     assert_has(site, objects)
 
 
-@pytest.mark.parametrize(("gib", "scheme"), [({"x": 80, "y": 80, "z": 80, "ssd": 5}, 3), ({"x": 80}, 1)])
-def test_a_server_that_is_restored_onto_fewer_drives_accepts_buckets(gib, scheme):
-    objects, backup = start(site := new_nas(a=80, b=80, c=80, d=80)), site.new_drive("backup").folder
+def restore_onto(site, gib):
+    """Back up a server of four drives, and restore and resume it on new drives of these sizes."""
+    backup = site.new_drive("backup").folder
     site.run("backup", "add", backup, "--full")
     key, server = site.file("cluster.key", (site.folder / "cluster.key").read_bytes()), site.servers[0]
     with site.stopped():
@@ -226,6 +226,20 @@ def test_a_server_that_is_restored_onto_fewer_drives_accepts_buckets(gib, scheme
         server.command[1:5] = folders(site)
     server.running.wait_for("layout of")
     site.run("resume", "--yes")
+
+
+def test_a_restore_keeps_a_chosen_default_that_looks_like_an_automatic_one():
+    start(site := new_nas(a=80, b=80, c=80, d=80))
+    site.run("settings", "set", "coded=2+2")
+    restore_onto(site, dict.fromkeys("uvwxyz", 80))
+    site.run("bucket", "add", "later")
+    assert schemes(site, "later") == ["2+2"]
+
+
+@pytest.mark.parametrize(("gib", "scheme"), [({"x": 80, "y": 80, "z": 80, "ssd": 5}, 3), ({"x": 80}, 1)])
+def test_a_server_that_is_restored_onto_fewer_drives_accepts_buckets(gib, scheme):
+    objects = start(site := new_nas(a=80, b=80, c=80, d=80))
+    restore_onto(site, gib)
     site.run("bucket", "add", "later")
     site.put("new", 2 * MIB)
     wait(lambda: site.status()["state"] == "ok", timeout_s=400)  # the old stripes count until a collection

@@ -24,7 +24,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         return
     config = survey.config
     # This process keeps the configuration of its start, which lacks the nodes that the server has added since.
-    if {name for one in folders for name in one.nodes} != {node.name for node in (*config.member, *config.chunkd)}:
+    if not {name for one in folders for name in one.nodes} <= {node.name for node in config.nodes}:
         config = load(Path(config.base, FILE_NAME))
     layout, server = read_layout(config), read_server_drives(config, space, survey.statuses)
     if layout.is_changing or layout.drives < len(folders) or not all(one.works for one in server.drives):

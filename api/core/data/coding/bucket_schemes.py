@@ -30,11 +30,6 @@ def tolerated_disk_losses(scheme: Scheme) -> int:
     return scheme.m if isinstance(scheme, ErasureCoded) else scheme.n - 1
 
 
-def disk_bytes_per_byte(scheme: Scheme) -> float:
-    """Return how many bytes of disk space the scheme uses for each byte of a large object."""
-    return scheme.disks / (scheme.disks - tolerated_disk_losses(scheme))
-
-
 async def has_owner_chosen_scheme(meta: MetaCalls, bucket: str) -> bool:
     """Return whether the bucket's owner has explicitly chosen its scheme. Also returns True if the bucket does not
     exist.
