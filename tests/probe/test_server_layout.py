@@ -171,6 +171,7 @@ def start_like_earlier_release():
         ssd.total_bytes, ssd.free_bytes = 5 * GIB, ssd.free_bytes - 75 * GIB
         for folder in folders(site):
             (folder / "layout.json").write_text(json.dumps({"drives": 5, "automatic": ["3+2"]}))
+    site.servers[0].running.wait_for("Trilith is ready")
     site.wait_ok()
     return site, objects, ssd
 
@@ -224,7 +225,7 @@ def restore_onto(site, gib):
         server.drives = [sized_drive(site, name, size) for name, size in gib.items()]
         site.run("backup", "restore", backup, "--server", *folders(site), "--cluster-key-file", key)
         server.command[1:5] = folders(site)
-    server.running.wait_for("layout of")
+    server.running.wait_for("Trilith is ready")
     site.run("resume", "--yes")
 
 
