@@ -3,7 +3,6 @@
 import json
 import re
 from typing import NamedTuple
-from urllib.parse import quote
 
 from tests.migration.exporting import BLOCK_FLAGS
 
@@ -31,24 +30,28 @@ def list_buckets(store):
     return {one.value("Name") for one in store.must("GET", "/").tree.find("Buckets").children}
 
 
-def list_entries(store, bucket, prefix=""):
+def list_entries(store, bucket):
     """The key, the version id and whether it is a delete marker, for each listed version. The id is None in a store
     without versions."""
-    response = store.send("GET", f"/{bucket}", {"versions": "", "prefix": prefix})
+    response = store.send("GET", f"/{bucket}", {"versions": ""})
     if response.status == 501:
-        response = store.must("GET", f"/{bucket}", {"list-type": "2", "prefix": prefix})
+        response = store.must("GET", f"/{bucket}", {"list-type": "2"})
     assert (response.status, response.value("IsTruncated")) == (200, "false"), response
     entries = [one for one in response.tree.children if one.name in ("Version", "DeleteMarker", "Contents")]
     entries.sort(key=lambda one: (one.value("IsLatest") == "true", one.value("LastModified")), reverse=True)
     return [(one.value("Key"), one.value("VersionId"), one.name == "DeleteMarker") for one in entries]
 
 
-def read_bucket(store, bucket, keys, web=None):
-    """`keys` are read even if the store's listing hides them."""
+def read_bucket(store, bucket, known=(), *, is_garage=False):
+    """`known` has version ids by key, newest first. They are read even if the store's listing hides their key."""
     entries, objects, public = list_entries(store, bucket), {}, set()
-    for key in {*keys} - {one[0] for one in entries}:
-        if any(key.startswith(f"{one[0]}/") for one in entries):  # MinIO does not list `a/b` if `a` exists
-            entries += [one for one in list_entries(store, bucket, key) if one[0] == key]
+    listed = {one[0] for one in entries}
+    for key in {*known} - listed:
+        if any(key.startswith(f"{one}/") for one in listed):  # MinIO does not list `a/b` if `a` exists
+            current = store.send("HEAD", f"/{bucket}/{key}").headers.get("x-amz-version-id")
+            for version_id in dict.fromkeys(filter(None, [current, *known[key], "null"])):
+                status = store.send("HEAD", f"/{bucket}/{key}", {"versionId": version_id}).status
+                entries += [(key, version_id, status == 405)] if status in (200, 405) else []
     current = store.must("GET", f"/{bucket}", {"list-type": "2"}).texts("Contents")
     folders = {key for key in current if key.endswith("/")} - {one[0] for one in entries}
     entries += [(key, None, False) for key in folders]  # SeaweedFS omits some folders from its listing of versions
@@ -60,8 +63,9 @@ def read_bucket(store, bucket, keys, web=None):
         else:
             objects.setdefault(key, []).append(_read_version(store, path, which))
             responses = [anonymous.send("GET", path), anonymous.send("GET", path, which)]
-            responses += [web.fetch(quote(f"/{key}"), headers={"host": f"{bucket}.web.localhost"})] if web else []
             public |= {(key, one.body) for one in responses if one.status == 200}
+    if is_garage and store.send("GET", f"/{bucket}", {"website": ""}).status == 200:
+        public |= {(key, versions[0].body) for key, versions in objects.items()}  # its website serves every object
     if anonymous.send("GET", f"/{bucket}", {"list-type": "2"}).status == 200:
         public.add("the listing")
     is_versioned = any(one[1] not in (None, "null") for one in entries)

@@ -81,6 +81,9 @@ class SourceRemover(ABC):
     the source.
     """
 
+    skips_damaged_versions = False
+    """Whether the import continues with the later versions of a key after a damaged version."""
+
     @abstractmethod
     def batch_fits(self, versions: int, size: int) -> bool:
         """Return whether the target has enough free space for a batch of `versions` object versions with a total of
@@ -88,8 +91,8 @@ class SourceRemover(ABC):
 
     @abstractmethod
     def remove_copied_keys(self, bucket: str, keys: Sequence[KeyComparison]) -> None:
-        """Remove these keys from the source. A fresh listing of the target has confirmed all their versions. An error
-        aborts the import."""
+        """Remove the copied versions of these keys from the source. The keys were compared with a fresh listing of the
+        target, and have `difference.missing` if their copy has failed. An error aborts the import."""
 
 
 def compare_listings(
@@ -192,6 +195,8 @@ class Import:
         """
         known, self._results_by_bucket = self._results_by_bucket, {}
         self.workers.reset()
+        if self.mover is not None:
+            self._remove_earlier_copies_from_source(names := [*names])
         self.report.begin_pass()
         for name in names:
             try:
@@ -214,6 +219,21 @@ class Import:
         self.report.differences = [*self._settings.differences]
         self.completed_passes += 1
 
+    def _remove_earlier_copies_from_source(self, names: Iterable[str]) -> None:
+        """Remove from the source the versions that an interrupted run has already copied. Their space must be free
+        before anything else is copied, such as an earlier key that has failed before."""
+        for name in names:
+            try:
+                if get_versioning(self.target, name) is not None:
+                    with Inventory(self.source, name) as inventory:
+                        try:
+                            self._import_bucket(inventory, _BucketResults(ObjectCounts(), []), only_removes=True)
+                        finally:
+                            self.workers.reset()
+            except TrilithError as error:  # the import pass reports an error that affects only this bucket
+                if is_fatal_for_import(error):
+                    raise
+
     def _keys_to_compare(
         self, name: str, known: _BucketResults | None, changed: Mapping[str, str] | None
     ) -> dict[str, AddedVersion | None] | None:
@@ -222,7 +242,7 @@ class Import:
             return None
         return self.tally.pop_keys_to_compare(name, changed, max(_INDIVIDUAL_KEYS_LIMIT_MIN, known.total.source // 10))
 
-    def _import_bucket(self, inventory: Inventory, findings: _BucketResults) -> None:
+    def _import_bucket(self, inventory: Inventory, findings: _BucketResults, *, only_removes: bool = False) -> None:
         name, state = inventory.bucket, inventory.state
         current = get_versioning(self.target, name)
         if current is None:
@@ -259,6 +279,8 @@ class Import:
                 keeps_originals=not obstacle,
                 versioned_here=bool(kept),
                 mark_unresolved=partial(self._mark_key_failed_or_conflicting, name),
+                removes_originals=self.mover is not None,
+                skips_damaged=self.mover is not None and self.mover.skips_damaged_versions,
             )
 
         def before_change(difference: VersionDifference) -> None:
@@ -269,6 +291,13 @@ class Import:
                 switch("Enabled")
                 is_enabled = True
 
+        if only_removes:
+            copied = (each for each in self._compare_source_with_cluster(inventory, tags=True) if each.target)
+            for each in self._yield_keys_and_remove_copied_batches(
+                inventory, copied, SmallObjectBatcher(lambda _: None)
+            ):
+                self._submit_tag_and_lock_checks(inventory, each, copier, has_lock=has_lock)
+            return
         self._copy_objects(inventory, findings, copier, before_change, has_lock=has_lock)
         if is_enabled:
             switch("Suspended")
@@ -404,7 +433,7 @@ class Import:
         after: str,
         batches: SmallObjectBatcher,
     ) -> None:
-        """Wait until a batch of keys is copied, and have `mover` remove the completely copied keys from the source. The
+        """Wait until a batch of keys is copied, and have `mover` remove the copied versions from the source. The
         batch starts after the key `after`."""
         batches.flush()
         self.workers.wait()
@@ -412,10 +441,10 @@ class Import:
             lambda one: one[0] <= batch[-1][0], list_keys_with_versions(self.target, inventory.bucket, after=after)
         )
         found = (each for each in compare_listings(inventory, here, self.record, batch) if each.source)
-        complete = [each for each in found if not each.difference.missing and each.key not in self._unresolved_keys]
+        keys = [each for each in found if each.difference.missing or each.key not in self._unresolved_keys]
         self._unresolved_keys.clear()
         try:
-            mover.remove_copied_keys(inventory.bucket, complete)
+            mover.remove_copied_keys(inventory.bucket, keys)
         except (Refused, Corrupt) as error:
             error.detail = {**(error.detail or {}), "store": "mover"}
             raise
