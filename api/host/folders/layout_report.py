@@ -42,6 +42,10 @@ def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints, expec
         server = describe_server(folders.config, folders.layout, folders.choices, folders.server_folders, disks)
         if any(one.has_objects for one in server.drives):
             print_message(describe_layout(server))
+            # A restored server converts its objects only after it is resumed.
+            is_converting = facts.get("paused") or facts.get("rewrites")
+            if server.default.parity and (is_converting or (facts.get("protection") or {}).get("single_copy_buckets")):
+                print_message("  this is the protection of new buckets; see `trilith status` for the existing objects")
 
 
 def _read_status(config: Config, endpoints: Endpoints, disks: set[str]) -> dict[str, Any]:
