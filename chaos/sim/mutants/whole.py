@@ -280,7 +280,7 @@ def _(*_: Any) -> None:
 )
 def _(original: Any, survey: Any, drives: int) -> Any:
     """the status says that a drive may be lost once the new members vote, before the objects have been converted"""
-    if (layout := survey.facts.protection) is not None and layout.survives_drive:
+    if sum(one.up and not one.joining for one in survey.facts.members) >= 3:
         return "The loss of any one drive can already be tolerated"
     return original(survey, drives)
 

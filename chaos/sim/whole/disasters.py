@@ -6,6 +6,8 @@ import re
 import shutil
 from pathlib import Path
 
+import trio
+
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.simulate_whole import OTHER_DRIVES
@@ -57,6 +59,7 @@ def restore_onto_other_drives(cluster: Cluster) -> None:
     server.command = ["server", *folders, *options]
     WORLD.start_thread(server.keep_server_command_running)
     WORLD.sleep(2 * START_S)
+    trio.run(cluster.status)  # the paused server has not converted its objects yet, and must not promise too much
     for words in (("resume", "--yes"), ("bucket", "add", "after-the-restore")):
         _run_trilith(cluster, *words, "--dir", server.folder)
 

@@ -46,6 +46,7 @@ LAST_SEEDS = {
     "ignores unknown members": 4,
     "installs an older snapshot": 4,
     "joins two attempts": 7,
+    "judges the risk by the number of disks": 12,
     "keeps the first majority": 1,
     "keeps too few versions": 8,
     "leader denies the uncertain": 2,
@@ -67,7 +68,7 @@ LAST_SEEDS = {
     "skims over a new term": 8,
     "truncates what matches": 1,
     "trusts notices of the dead": 29,
-    "trusts the layout during a growth": 3,
+    "trusts the layout during a growth": 7,
     "trusts the page cache": 35,
     "votes for shorter logs": 1,
 }

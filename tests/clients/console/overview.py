@@ -76,12 +76,17 @@ def lose_a_host(visitor: Visitor) -> None:
     down = {"text": "the host 10.0.0.3 is down: run `trilith host replace 10.0.0.3`", "since": "2026-03-01T09:30:12Z"}
     down |= {"host": "10.0.0.3", "folder": "/srv/trilith", "command": "trilith up --detach --dir /srv/trilith"}
     problems = [one | {"severity": "degraded"} for one in (down, {"text": "2 chunks are lost"})]
-    status |= {"state": "degraded", "findings": [*problems, {"severity": "fact", "text": "1 edge, 1 up"}]}
+    growth = {"severity": "degraded", "text": "the server is growing", "progress": True}
+    growth |= {"waits_for": ["the objects to be rewritten"], "cancel_command": "trilith disk add --cancel"}
+    status |= {"state": "degraded", "findings": [*problems, growth, {"severity": "fact", "text": "1 edge, 1 up"}]}
     page.reload()
     for text in ("The host 10.0.0.3 is down", "trilith host replace 10.0.0.3", "2 chunks are lost.", "Less than usual"):
         visitor.see(text)
     for text in ("Since ", "Host 10.0.0.3 · Folder /srv/trilith", down["command"]):
         assert text in page.locator(".state li").first.inner_text()
+    visitor.see("Waiting for the objects to be rewritten")
+    page.get_by_text("Cancel this change").click()
+    visitor.see(growth["cancel_command"])
     assert page.get_by_text("1 edge, 1 up").is_hidden()
     page.get_by_text("1 informational message").click()
     visitor.see("1 edge, 1 up")
