@@ -156,6 +156,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """Return whether a disk is so low on free space that commands that need space must be refused."""
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
 
+    def member_reserve_bytes(self, total_bytes: int) -> int:
+        """Return the free space below which a member on a drive of this size refuses writes."""
+        return max(self.free_bytes_min, int(total_bytes * self.free_percent_min / 100))
+
     def rewrite_bytes_per_s(self, disks: int) -> int:
         """Return the rate limit for rewriting chunks in a cluster with this many disks.
 

@@ -15,7 +15,10 @@ def format_class_table(classes: Sequence[ClassFacts]) -> list[str]:
 
 def _storage_class_row(one: ClassFacts) -> tuple[str, ...]:
     lost = plural(one.survives_disks, "disk") + (" or a zone" if one.survives_zone else "")
-    lost += ", but disks share drives" if one.shares_drives else ""
+    if one.shares_drives:
+        lost += ", but disks share drives"
+    elif one.may_need_recovery:
+        lost += ", but the metadata may need recovery"
     return (
         one.name,
         one.scheme + (", archive" if one.archive else ""),

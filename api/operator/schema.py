@@ -333,6 +333,8 @@ class ClassFacts(msgspec.Struct):
     copies: int
     """The number of replicas of each object. In an erasure-coded class, it applies only to small objects."""
     coded: tuple[int, int] | None
+    may_need_recovery: bool = False
+    """Whether the metadata can lose its quorum with the drives of `survives_disks` disks."""
 
 
 class RepairFacts(msgspec.Struct):

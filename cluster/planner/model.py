@@ -34,6 +34,11 @@ class Redundancy(NamedTuple):
         return self.data + self.parity
 
     @property
+    def overhead_factor(self) -> float:
+        """The bytes on all drives together for each byte of a large object."""
+        return self.width / self.data
+
+    @property
     def is_coded(self) -> bool:
         return self.data > 1
 

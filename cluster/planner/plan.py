@@ -1,4 +1,4 @@
-"""Plans a server's first start, growth, improvement, removal of a drive, and restore.
+"""Plans a server's first start, takeover, growth, improvement, removal or replacement of a drive, and restore.
 
 The **protection** of a layout is the number of drives whose loss its objects survive. Rules:
 
@@ -76,6 +76,20 @@ def plan_first_start(drives: Sequence[Drive], choices: Choices, limits: Limits |
     return _plan_with_option(server, _option_for_new_server(server), "weaker")
 
 
+def plan_takeover(drives: Sequence[Drive], choices: Choices, limits: Limits | None = None) -> Plan:
+    """Plan a new server on MinIO's drives. The arguments and errors are as for `plan_first_start`.
+
+    Each drive gets objects, and its used space counts as available, because MinIO's files are deleted later. The
+    protection is exactly the chosen parity, as far as the drives allow, because a higher one might not fit.
+    """
+    usual = plan_first_start([replace(one, has_objects=True, other_bytes=0) for one in drives], choices, limits)
+    parity, server = min(choices.parity, len(drives) // 2, _WIDTH_MAX // 2), usual.before
+    if choices.fixed_scheme or not parity:
+        return usual
+    options = _options(server, server.drives, _folders_with_objects(server), parity)
+    return _plan_with_option(server, next(one for one in options if one.scheme.parity == parity), "weaker")
+
+
 def plan_growth(server: Server) -> Plan:
     """Plan how a server uses its drives that have no objects yet, or that have changed. No drive loses its objects."""
     return _plan_without_loss(server, _folders_with_objects(server), "weaker")
@@ -127,6 +141,36 @@ def plan_removal_of_drives(server: Server, folders: Collection[str]) -> Plan:
         if not _why_impossible(plan):
             return plan
     raise Refused("CannotDrain", _why_impossible(plans[0]))
+
+
+def check_replacement(server: Server, new: Drive) -> None:
+    """Check that the data of a folder can be rebuilt on the empty drive `new`, which takes over the folder's roles.
+    `plan_growth` adapts the layout afterwards.
+
+    Raises Refused (NoRoom) if the new drive is smaller than the old one, and too small.
+    """
+    old = next(one for one in server.drives if one.folder == new.folder)
+    if new.total_bytes >= old.total_bytes:
+        return
+
+    def lacking(drive: Drive) -> int:
+        with_drive = replace(server, drives=tuple(drive if one is old else one for one in server.drives))
+        return _missing_bytes_for(Plan(with_drive, with_drive))
+
+    new = replace(new, has_objects=old.has_objects, members=old.members)
+    same = replace(new, total_bytes=old.total_bytes, free_bytes=old.size_bytes, other_bytes=old.other_bytes)
+    # A shortage that a drive of the old size would have too is no reason to leave the objects unprotected.
+    if old.has_objects and (lack := lacking(new) - lacking(same)) > 0:
+        reason = f"the objects need about {human_bytes(lack)} more space"
+    elif old.members and has_space_for_member(server, same) and not has_space_for_member(server, new):
+        reason = "its metadata member would refuse writes"
+    else:
+        return
+    raise Refused(
+        "NoRoom",
+        f"the new drive of {human_bytes(new.size_bytes)} is too small, because {reason}. Mount a larger drive, "
+        "or take the folder out of the server with `trilith disk remove`",
+    )
 
 
 def plan_restore(backed_up: Server, drives: Sequence[Drive]) -> Plan:

@@ -79,6 +79,13 @@ def usable_bytes_of_server(server: Server, scheme: Redundancy | None = None) -> 
     return usable_bytes(scheme or server.default, (sizes[one.folder] for one in server.drives if one.has_objects))
 
 
+def shares_of_data(scheme: Redundancy, sizes: Sequence[int]) -> list[float]:
+    """Return the share of all stored bytes that each drive gets, if drives with these capacities fill up together."""
+    most = usable_bytes(scheme, sizes) // scheme.data
+    stored = [max(1, min(one, most)) for one in sizes]
+    return [one / sum(stored) for one in stored]
+
+
 def loads_of(buckets: Iterable[BucketUsage]) -> Iterator[Load]:
     """Yield the data of the buckets. The usage does not say how many objects are small, so this
     assumes as many small objects as possible."""
@@ -107,8 +114,7 @@ def missing_bytes(loads: Iterable[Load], sizes: Sequence[int]) -> int:
 
 def _reserve_bytes(limits: Limits, drive: Drive) -> int:
     """Return the free space below which a chunk daemon or a member refuses writes."""
-    for_member = max(limits.free_bytes_min, int(drive.total_bytes * limits.free_percent_min / 100))
-    return max(limits.disk_reserve_bytes, for_member)
+    return max(limits.disk_reserve_bytes, limits.member_reserve_bytes(drive.total_bytes))
 
 
 def _by_file_system(drives: Iterable[Drive]) -> list[list[Drive]]:

@@ -1,8 +1,9 @@
 """Describes a server's layout, and the steps of a plan, to its owner."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from copy import replace
+from itertools import accumulate
 
 from cluster.planner.model import Drive, Plan, Redundancy, Server
 from cluster.planner.space import capacities, usable_bytes_of_server
@@ -20,6 +21,9 @@ def describe_layout(server: Server) -> str:
         lines.append(f"  {one.folder:{width}}  {human_bytes(one.size_bytes):>10}  {kind:3}  {_role(one)}")
     usable, scheme = human_bytes(usable_bytes_of_server(server)), server.default.describe()
     lines += [f"  usable: about {usable} in total, with {scheme}", f"  {describe_protection(server)}"]
+    if server.default.parity < min(server.choices.parity, sum(one.has_objects for one in server.drives) // 2):
+        reason = "you have chosen that scheme" if server.choices.fixed_scheme else "more parity would cost space"
+        lines.append(f"  the storage class EC:{server.choices.parity} is not met with {scheme}, because {reason}")
     return "\n".join([*lines, *(f"  {line}" for line in explain_unused_drives(server))])
 
 
@@ -35,16 +39,30 @@ def describe_protection(server: Server) -> str:
         text = f"{shared}objects do not survive the loss of their drive"
     else:
         text = f"objects survive the loss of any {plural(losses, 'drive') if losses > 1 else 'one drive'}"
-        if not has_quorum:
-            text += ", but the loss of the metadata's drive needs `trilith recover`"
-        elif len(worst) > 2:
-            text += ", and the server keeps serving without any one drive"
-        else:
-            text += ", but writes stop while a drive with objects is missing"
+        if risk := describe_metadata_risk([*members.values()], members.total(), losses):
+            text += f", but {risk}"
+        if has_quorum and len(worst) > 2:
+            text += "; the server keeps serving without any one drive"
+        elif has_quorum:
+            text += "; writes stop while a drive with objects is missing"
     if weaker := [one.name for one in server.buckets if one.scheme.parity < server.default.parity]:
         text += f"; these buckets have less protection: {_join_names(weaker)}"
     is_impaired = losses > 0 and not all(one.works for one in server.drives)
     return f"once all drives work again, {text}" if is_impaired else text
+
+
+def describe_metadata_risk(by_drive: Collection[int], members: int, losses: int) -> str:
+    """Return what the loss of `losses` drives can do to the metadata, or the empty string if it keeps its quorum.
+
+    `by_drive` has the number of members on each drive that may be lost, and `members` is the number of all members.
+    """
+    lost = [*accumulate(sorted(by_drive, reverse=True)[:losses])]
+    fatal = next((count for count, some in enumerate(lost, 1) if 2 * some >= members), 0)
+    if not fatal:
+        return ""
+    drives = "the metadata's drive" if fatal == 1 else f"{fatal} drives with metadata"
+    text = f"the loss of {drives} needs `trilith recover`, which may lose the last writes"
+    return text + ", or need a backup" * (lost[-1] == members and len(lost) > 1)
 
 
 def explain_unused_drives(server: Server) -> Iterator[str]:

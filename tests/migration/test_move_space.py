@@ -14,6 +14,7 @@ from api.migration.minio.drives.volume import Volume
 from api.migration.minio.takeover.findings import read_minio_data_and_settings
 from api.migration.minio.takeover.plan import TakeoverPlan
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
+from cluster.planner.model import Choices
 from tests.clients.environments import program
 from tests.driver import TRILITH
 from tests.folders import DISK, short_folder
@@ -153,7 +154,7 @@ class SmallVolume:
     def planned_spaces(self):
         seen = [*map(self.drives.seen, self.folders)]
         findings = read_minio_data_and_settings(Volume(seen, ENVIRONMENT))
-        planned = TakeoverPlan.from_findings(findings, [one / ".trilith" for one in seen], None, moves=True)
+        planned = TakeoverPlan.from_findings(findings, [one / ".trilith" for one in seen], Choices(), moves=True)
         return planned.space_by_file_system()
 
     def leave_minimum_free(self, extra=0):

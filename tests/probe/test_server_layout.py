@@ -1,10 +1,12 @@
 """`trilith server` plans its layout from the sizes and kinds of its drives."""
 
 import json
+import re
 
 import pytest
 
 from api.host.folders import folder as host_folder
+from api.migration.minio import run_server
 from cluster.limits import GIB, MIB
 from cluster.local import server_drives
 from tests.driver import Site, wait
@@ -73,7 +75,9 @@ def test_an_ssd_beside_hard_drives_serves_the_metadata_and_may_be_lost():
     objects, server = start(site), site.servers[0]
     assert planned.partition("usable")[0] in server.running.said
     assert "about 151.8 GiB in total, with erasure coding 2+2" in planned
-    assert site.status()["codings"][0]["usable_bytes"] > 140 * GIB
+    assert site.status()["codings"][0]["usable_bytes"] == pytest.approx(151.8 * GIB, abs=0.3 * GIB)
+    assert "the loss of 2 drives with metadata needs `trilith recover`" in site.status()["protection"]["summary"][-1]
+    assert "but the metadata may need recovery" in site.run("class", "list")
     wait_for_leader_on(site, ssd := server.drives[-1])
     assert (replicas_below(ssd.folder), advice(site)) == ([], [])
     objects["last"] = site.put("last")
@@ -133,6 +137,16 @@ def test_a_growth_with_automatic_coding_protects_the_existing_bucket():
     assert_has(site, objects)
 
 
+def test_a_server_with_a_chosen_coding_below_its_storage_class_starts_after_growing():
+    run_server.requested_parity = lambda _: 3
+    objects = start(site := new_nas(a=80, b=80, c=80, d=80))
+    site.run("settings", "set", "coded=2+2")
+    add_drives(site, e=80, f=80)
+    restart_with(site, site.servers[0].drives)
+    site.servers[0].running.wait_for("the storage class EC:3 is not met")
+    assert_has(site, objects)
+
+
 def test_a_removal_is_refused_if_the_small_drives_lack_space_for_their_copies():
     start(site := new_nas(a=8))
     add_drives(site, b=0.41, c=0.41, d=8)
@@ -142,6 +156,11 @@ def test_a_removal_is_refused_if_the_small_drives_lack_space_for_their_copies():
         assert "more space; add a drive first" in site.run("disk", "remove", folders(site)[3], *options, code=1)
     site.put("after", 2 * MIB)
     assert site.status()["state"] == "ok"
+
+
+def test_the_owner_is_told_to_keep_a_removed_drive_until_the_status_is_ok():
+    start(site := new_nas(a=80, b=80, c=80))
+    assert re.search("Keep its files until .* reports ok", site.run("disk", "remove", folders(site)[2], "--yes").stdout)
 
 
 def test_a_drive_that_would_lower_the_space_is_used_only_at_the_owners_request():
@@ -213,6 +232,21 @@ def test_the_coding_follows_a_replacement_of_another_size():
     site.wait_ok()
     assert site.status()["chunkds"][-1]["weight"] < 20
     assert "the objects in files get erasure coding 2+2" in advice(site)[0]["text"]
+    assert_has(site, objects)
+
+
+def test_a_replacement_that_is_too_small_is_refused_before_anything_is_rebuilt():
+    objects = start(site := new_nas(a=8, b=8, c=8))
+    with site.stopped():
+        (new := site.servers[0].drives[2]).erase()
+        new.total_bytes = new.free_bytes = GIB
+    wait(lambda: "is too small, because the objects need" in str(site.status()["findings"]))
+    assert "is too small" in site.run("disk", "replace", "chunk-3", "--plan", code=1)
+    assert not [*new.folder.glob("chunk-*/*"), *new.folder.glob("meta-*/*")]
+    with site.stopped():
+        new.erase()
+        new.total_bytes = new.free_bytes = 6 * GIB
+    site.wait_ok()
     assert_has(site, objects)
 
 

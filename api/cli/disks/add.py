@@ -13,6 +13,7 @@ from api.cli.options import dir_option, load_cluster_config, plan_option
 from api.cli.printer import Printer, pass_printer
 from api.host.admin.cancel import cancel_growth, cancel_replacement
 from api.host.admin.disks import NewDiskOptions, add_disk_in_folder, register_remote_disk
+from api.host.admin.layout import adapt_to_replaced_drive
 from api.host.admin.replace_disk import replace_disk
 
 
@@ -129,3 +130,5 @@ def replace(
         cancel_replacement(config, os.path.realpath(name) if "/" in name else name, printer, plan=plan)
     else:
         replace_disk(config, name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)
+        if not plan:
+            adapt_to_replaced_drive(config, name)

@@ -35,6 +35,7 @@ from api.migration.minio.takeover.plan import (
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.takeover import JOURNAL_FILE, has_cluster
+from cluster.planner.model import Choices
 from cluster.text import human_seconds
 from cluster.work_folder import INNER_NAME
 
@@ -157,7 +158,7 @@ def _print_takeover_plan_and_set_exit_code(volume: Volume, given: list[Path], pl
         raise Refused("TakingOver", f"a move has begun, and the moved objects are in {INNER_NAME}. {advice}")
     require_no_objects_in_other_cluster(given)
     takeover = TakeoverPlan.from_findings(
-        read_minio_data_and_settings(volume), folders, None, moves=bool(is_move_takeover_requested())
+        read_minio_data_and_settings(volume), folders, Choices(), moves=bool(is_move_takeover_requested())
     )
     if not as_json:
         click.echo(format_section(takeover.title, takeover.describe()))

@@ -65,6 +65,8 @@ def _describe_rewrite_plan(plan: RewritePlan) -> Iterator[str]:
     disks = f"any {plan.survives_disks} disks" if plan.survives_disks > 1 else "any one disk"
     losses = f"the loss of {disks}{', or of any one zone' if plan.survives_zone else ''}"
     yield f"survives  {losses if plan.survives_disks else 'no loss of a disk'}"
+    if plan.survives_disks > 1:
+        yield "          the metadata may survive fewer losses; see `trilith status`"
 
 
 def describe_rewrite_progress(found: dict[str, Any]) -> Iterator[str]:

@@ -23,6 +23,7 @@ from typing import Literal, Self
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, host_of_disk
 from chunkd.protocol.messages import NodeStatus
+from cluster.limits import Limits
 from cluster.local.hints import set_zone_command
 from cluster.ports import routable_host_of
 from cluster.volumes import Capacity
@@ -183,14 +184,14 @@ def capacity_of_responding_disks(nodes: Nodes, among: Collection[bytes] | None =
 
 
 def usable_bytes(
-    disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int, pool: int = 0
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, limits: Limits, pool: int = 0
 ) -> int | None:
     """Return how many more bytes of objects fit on the disks, with `copies` replicas of each object.
 
-    Replicas go to different zones, or to different disks if there are too few zones. Each file system keeps `reserve`
-    bytes free. Returns None if too few disks accept chunks.
+    Replicas go to different zones, or to different disks if there are too few zones. Each file system keeps the
+    reserves of `limits` free. Returns None if too few disks accept chunks.
     """
-    free_bytes_of = partial(_usable_free_bytes, reserve=reserve)
+    free_bytes_of = partial(_usable_free_bytes, limits=limits)
     is_by_zone = Zones.from_disks(pool_disks(disks, pool)).count >= copies
     active = writable_disks(disks, pool)
     domains = {disk.disk_id: disk.zone if is_by_zone else disk.node for disk in active}
@@ -209,7 +210,7 @@ def usable_bytes(
 
 
 def usable_erasure_coded_bytes(
-    disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: ErasureCoded, reserve: int
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: ErasureCoded, limits: Limits
 ) -> int | None:
     """Return how many more bytes of erasure-coded objects fit on the disks.
 
@@ -222,7 +223,7 @@ def usable_erasure_coded_bytes(
         return None
     by_zone = group_by(taking, lambda status: repr(zones.failure_domain(status.disk_id))).values()
     free_by_zone = [
-        (_usable_free_bytes(zone, reserve), [_usable_free_bytes([status], reserve) for status in zone])
+        (_usable_free_bytes(zone, limits), [_usable_free_bytes([status], limits) for status in zone])
         for zone in by_zone
     ]
 
@@ -236,13 +237,20 @@ def usable_erasure_coded_bytes(
         return sum(taken) < scheme.disks * share
 
     return scheme.k * (
-        bisect_left(range(_usable_free_bytes(taking, reserve) // scheme.disks + 1), True, key=exceeds_free_space) - 1
+        bisect_left(range(_usable_free_bytes(taking, limits) // scheme.disks + 1), True, key=exceeds_free_space) - 1
     )
 
 
-def _usable_free_bytes(statuses: Iterable[NodeStatus], reserve: int) -> int:
-    found = capacity(statuses)
-    return max(0, found.bytes_free - reserve * found.file_systems)
+def _usable_free_bytes(statuses: Iterable[NodeStatus], limits: Limits) -> int:
+    """Return the bytes that these disks can store before a chunk daemon or a member refuses writes. A member measures
+    the entire file system, regardless of a disk's capacity."""
+    usable = 0
+    for disks in group_by(statuses, lambda status: status.volume.file_system or status.disk_id.hex()).values():
+        total = max(one.volume_total or one.bytes_total for one in disks)
+        free = max(one.volume_free or one.bytes_free for one in disks)
+        for_disks = capacity(disks).bytes_free - limits.disk_reserve_bytes
+        usable += max(0, min(for_disks, free - limits.member_reserve_bytes(total)))
+    return usable
 
 
 def natural_sort_key(name: str) -> list[str]:

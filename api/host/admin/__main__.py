@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from api.host.admin.layout import adapt_to_replaced_drive
+from api.host.admin.layout import adapt_to_replaced_drive, require_space_on_new_drive
 from api.host.admin.replace_disk import replace_disk
 from api.host.admin.replace_member import prepare_member, replace_member
 from api.host.admin.reshape import reshape_server
@@ -26,6 +26,7 @@ def main(folder: Path, task: Task) -> None:
         elif isinstance(task, Reshape):
             reshape_server(config, [*map(Path, task.new)])
         elif isinstance(config.node_named(task.name), MemberConfig):
+            require_space_on_new_drive(config, task.name)
             replace_member(config, task.name)
         else:
             replace_disk(config, task.name)

@@ -24,7 +24,13 @@ from cluster.local.server_layout import (
 )
 from cluster.local.supervisor import supervisor_pid, wait_until_host_files_saved
 from cluster.planner.model import Plan, Redundancy, Server
-from cluster.planner.plan import is_noticeably_better, plan_growth, plan_improvement, plan_removal_of_drives
+from cluster.planner.plan import (
+    check_replacement,
+    is_noticeably_better,
+    plan_growth,
+    plan_improvement,
+    plan_removal_of_drives,
+)
 from cluster.planner.text import describe_gain, describe_layout, describe_plan
 from cluster.work_folder import server_folders
 
@@ -110,6 +116,18 @@ def record_new_drive(config: Config, disk: str, folder: Path) -> None:
     """Record the size of an empty drive, before it gets the disk `disk`."""
     drive = measure_new_drive(folder)
     change_layout(config, lambda old: replace(old, sizes=old.sizes | {disk: (drive.total_bytes, drive.other_bytes)}))
+
+
+def require_space_on_new_drive(config: Config, node: str) -> None:
+    """Check that a server's new drive is large enough, before the disk or member `node` is rebuilt on it. Raises
+    Refused (NoRoom) otherwise."""
+    folder = next((one for one in server_folders(config.base) if node in one.nodes), None)
+    disk = disk_of_folder(config, folder) if folder else ""
+    if not folder or not disk or is_reachable_by_other_hosts(config) or any(Path(folder.path, disk).glob("*")):
+        return
+    new, (total, _) = measure_new_drive(Path(folder.path)), read_layout(config).sizes.get(disk, (0, 0))
+    if not total or new.total_bytes < (1 - _SAME_SIZE) * total:
+        check_replacement(read_server(config), new)
 
 
 def adapt_to_replaced_drive(config: Config, disk: str) -> None:

@@ -62,7 +62,10 @@ def preview_start(paths: Sequence[Path], given: Choices) -> LayoutPreview:
     ]
     new = [measure_new_drive(one.path) for one in folders.new_folders]
     is_moved = given.metadata_drive not in ("", server.choices.metadata_drive)
-    server = replace(server, drives=(*drives, *new), choices=replace(given, scheme=server.choices.scheme))
+    parity = given.parity or (server.choices.parity if folders.config.takeover else 0)
+    server = replace(
+        server, drives=(*drives, *new), choices=replace(given, scheme=server.choices.scheme, parity=parity)
+    )
     lines = [one.text_with_remedy for one in folders.findings()]
     if new or is_moved:
         server = (plan := plan_growth(server)).after

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from api.host.admin.layout import require_space_on_new_drive
 from api.host.session import run_with_admin
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.disks.movement import estimate_drain_movement
@@ -53,13 +54,14 @@ def replace_disk(
     disk.
 
     With `plan`, only print what would happen. Raises Refused: DiskInUse if the old disk still works, LastCopies if the
-    old disk has the last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be
-    formatted.
+    old disk has the last replica of a chunk and `lose_chunks` is not set, NoRoom if a server's new drive is too small,
+    and PrepareFailed if the folder cannot be formatted.
     """
     node = config.node_named(name)
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
     check_folder_available(node)
+    require_space_on_new_drive(config, name)
     if not plan and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
         give_drive_to_owner(config.path(node.directory))
     started = not plan and _start_daemon_if_stopped(config, node)

@@ -210,6 +210,7 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
         raise Refused("Cancelled", f"the removal was cancelled, so {folder} stays in the server")
     observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
+        f"Keep its files until {status_command(config.base)} reports ok, because objects may need them until then. "
         "It still contains the cluster's keys"
     )
 

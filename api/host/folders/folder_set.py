@@ -323,7 +323,9 @@ class FolderSet(ExitStack):
 
         if self._is_folder_retired(one):
             return FolderFinding(
-                "advice", f"the folder {name} was taken out of the server; remove it from the command line"
+                "advice",
+                f"the folder {name} was taken out of the server; remove it from the command line, "
+                "but keep its files until the status is ok",
             )
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None

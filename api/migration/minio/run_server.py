@@ -67,9 +67,9 @@ from cluster.local.server_layout import (
     record_choices,
 )
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, refuse_minio_data
+from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, has_cluster, refuse_minio_data
 from cluster.local.unmounted import refuse_unmounted_drives
-from cluster.planner.model import Choices
+from cluster.planner.model import Choices, Plan
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
 
@@ -112,10 +112,10 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     choices = Choices(str(spec.copies or ""), parity, find_metadata_folder(arguments.metadata_drive, paths))
     switch_to_folder_owner(paths)
     if arguments.plan:
-        return _preview_layout(paths, choices, is_takeover=for_takeover is not None)
+        return _preview_layout(given, paths, choices, for_takeover)
     create = partial(_create_cluster, spec, key or settings.WELL_KNOWN_KEY, choices)
     if for_takeover is not None:
-        _take_over_minio_data(spec, given, for_takeover, certificate, create)
+        _take_over_minio_data(spec, given, for_takeover, certificate, create, choices)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
     with (
         closing(StartupListenSocket(spec.listen or "", spec.port or 0)) as early,
@@ -223,22 +223,25 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     return steps
 
 
-def _preview_layout(paths: Sequence[Path], choices: Choices, *, is_takeover: bool) -> "LayoutPreview":
+def _preview_layout(
+    given: Sequence[Path], paths: Sequence[Path], choices: Choices, for_takeover: dict[str, str] | None
+) -> "LayoutPreview":
     from api.host.admin.preview import preview_start  # imported late, to save the supervisor's memory
 
-    if is_takeover:
-        raise Refused(
-            "BadFolder",
-            "these folders contain MinIO's data, so the server keeps MinIO's erasure coding on all of them. "
-            "Its first start prints the plan, and changes nothing unless the data fits",
-        )
-    return preview_start(paths, choices)
+    if for_takeover is None or any(map(has_cluster, paths)):
+        return preview_start(paths, choices)
+    from api.migration.minio.takeover.preview import preview_takeover
+
+    return preview_takeover(given, paths, for_takeover, choices)
 
 
 def _check_storage_class(config: Config, folders: FolderSet, parity: int) -> None:
-    """Check that new buckets have the parity of MinIO's storage class, as far as the drives with objects allow. Raises
-    Refused (BadConfig) otherwise."""
-    if not (layout := folders.layout).is_changing:
+    """Check that new buckets have the parity of a storage class that is new or raised, as far as the drives with
+    objects allow. Raises Refused (BadConfig) otherwise.
+
+    A recorded storage class never prevents a start, because the server has made its layout with that choice.
+    """
+    if parity > folders.choices.parity and not (layout := folders.layout).is_changing:
         drives = (layout.drives or folders.drive_count) - len(layout.without_objects)
         check_redundancy_meets_parity(min(parity, drives // 2), config.copies, config.coded)
 
@@ -253,7 +256,8 @@ def _record_start_options(config: Config, folders: FolderSet, given: Choices) ->
     if given.metadata_drive not in ("", choices.metadata_drive) and len(folders.folders) > 1:
         change_layout(config, lambda old: replace(old, is_changing=True, target=None))
     scheme = given.scheme if given.scheme == str(config.copies) and not config.coded else choices.scheme
-    record_choices(config, replace(given, scheme=scheme))
+    parity = given.parity or (choices.parity if config.takeover else 0)  # MinIO's parity needs no variable
+    record_choices(config, replace(given, scheme=scheme, parity=parity))
     if not layout.drives:
         change_layout(config, lambda old: replace(old, drives=drives))
 
@@ -272,6 +276,7 @@ def _take_over_minio_data(
     variables: dict[str, str],
     certificate: tuple[str, str] | None,
     create: Callable[..., None],
+    choices: Choices,
 ) -> None:
     """Run the takeover of MinIO's data in a forked child process. Exits unless the takeover succeeds."""
     from api.migration.minio.takeover.child import run_in_child_process  # imported late: most servers never need it
@@ -283,7 +288,7 @@ def _take_over_minio_data(
         os.environ.setdefault("TMPDIR", "/tmp" if os.access("/tmp", os.W_OK) else "/dev/shm")  # noqa: S108
         from api.migration.minio.takeover.steps import Takeover
 
-        Takeover(spec, given, variables, certificate, create).run()
+        Takeover(spec, given, variables, certificate, create, choices).run()
 
     with run_in_child_process(take_over) as wait:
         if code := wait():
@@ -333,12 +338,12 @@ def _restrict_plain_http_to_loopback(config: Config, spec: HostSpec) -> HostSpec
 
 
 def _create_cluster(
-    spec: HostSpec, key: Credentials, choices: Choices, found: FolderSet, scheme: str = "", **fields: Any
+    spec: HostSpec, key: Credentials, choices: Choices, found: FolderSet, plan: Plan | None = None, **fields: Any
 ) -> None:
     """Create a new cluster in the folders. The listen addresses are not stored, so `trilith up` would serve the cluster
     only on loopback.
 
-    A takeover passes the `scheme` of MinIO's data, with which it has checked the space on all folders.
+    A takeover passes its `plan`, with which it has checked the space on all folders.
     """
     folders = [one.path for one in found.folders]
     if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
@@ -346,14 +351,13 @@ def _create_cluster(
         raise Refused(
             "FolderNotEmpty", f"the folders contain data of a cluster, but none of them has its {FILE_NAME}. {advice}"
         )
-    if "takeover" not in fields:  # check again for MinIO's data, in case a drive responded too slowly the first time
-        refuse_minio_data(folders)
+    if plan is None:
+        refuse_minio_data(folders)  # checked again, in case a drive responded too slowly the first time
         refuse_unmounted_drives(folders, choices.metadata_drive)
-    drives = [replace(measure_new_drive(one), has_objects=bool(scheme)) for one in folders]
-    if scheme:  # MinIO's files are deleted later
-        drives = [replace(one, other_bytes=0) for one in drives]
-    plan = plan_first_start(drives, replace(choices, scheme=scheme or choices.scheme), fields.get("limits"))
-    plan = replace(plan, after=replace(plan.after, choices=choices))
+        plan = plan_first_start([*map(measure_new_drive, folders)], choices)
+    if spec.copies:
+        with_objects = sum(one.has_objects for one in plan.after.drives)
+        check_redundancy_meets_parity(min(choices.parity, with_objects // 2), spec.copies, "")
     fields["limits"] = plan.after.limits
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
     create_cluster_in_locked_folders(stored, key, plan, forks=True, **fields)

@@ -1,5 +1,7 @@
 """The status section for storage classes: their content, their free space, and whether they have enough disks."""
 
+from collections import Counter
+
 from api.core.data.coding.bucket_schemes import tolerated_disk_losses
 from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_erasure_coded_bytes
 from api.core.data.write_targets import too_few_disks_error
@@ -8,6 +10,7 @@ from api.operator.status.codings import read_redundancy_schemes_in_use
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.errors import Refused
+from cluster.planner.text import describe_metadata_risk
 from cluster.text import plural
 from metaraft.protocol.classes import STANDARD, describe_disk_shortage, pool_disks, writable_disks
 from metaraft.protocol.model import DefinedClass, ErasureCoded, Replicated, SpaceInfo, StorageClass, scheme_for_part
@@ -47,12 +50,17 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         max(0, total.bytes - sum(one.bytes for one in others)),
         max(0, total.objects - sum(one.objects for one in others)),
     )
-    reserve = survey.config.limits.disk_reserve_bytes
-    facts.classes = [_build_class_status(one, space, survey, reserve) for one in (standard, *others)]
+    facts.classes = [_build_class_status(one, space, survey) for one in (standard, *others)]
     # The buckets in STANDARD have schemes of their own, so the weakest of them decides what may be lost.
     schemes, first = await survey.read_once_per_poll(read_redundancy_schemes_in_use), facts.classes[0]
     first.survives_disks = min([first.survives_disks, *map(tolerated_disk_losses, schemes)])
     first.survives_zone &= first.survives_disks > 0
+    for one in facts.classes:
+        drives = {status.volume.drive for status in statuses if status.name in one.disks} - {""}
+        members = Counter(
+            drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) in drives
+        )
+        one.may_need_recovery = bool(describe_metadata_risk(members.values(), len(survey.members), one.survives_disks))
     facts.usable_bytes = facts.classes[0].usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
@@ -72,18 +80,18 @@ def limit_tolerance_to_proven_losses(facts: StatusFacts) -> None:
         one.survives_zone &= one.survives_disks > 0
 
 
-def _build_class_status(defined: DefinedClass, space: SpaceInfo, survey: StatusInputs, reserve: int) -> ClassFacts:
-    scheme, statuses = defined.storage_class.scheme, survey.writable_statuses
+def _build_class_status(defined: DefinedClass, space: SpaceInfo, survey: StatusInputs) -> ClassFacts:
+    scheme, statuses, limits = defined.storage_class.scheme, survey.writable_statuses, survey.limits_for_usable_space
     disks = {disk.disk_id: disk for disk in pool_disks(space.disks, scheme.pool)}
     shares = any(disk.pool != scheme.pool for disk in disks.values())
     own = [status for status in survey.statuses if status.disk_id in disks]
     disk_capacity, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
     if isinstance(scheme, ErasureCoded):
-        text, usable = f"{scheme.k}+{scheme.m}", usable_erasure_coded_bytes(space.disks, statuses, scheme, reserve)
+        text, usable = f"{scheme.k}+{scheme.m}", usable_erasure_coded_bytes(space.disks, statuses, scheme, limits)
         survives = min(scheme.m, len(disks) - scheme.k)
     else:
         text = plural(scheme.n, "copy", "copies")
-        usable = usable_bytes(space.disks, statuses, scheme.n, reserve, scheme.pool)
+        usable = usable_bytes(space.disks, statuses, scheme.n, limits, scheme.pool)
         survives = min(scheme.n, len(disks)) - 1
     lacks = describe_disk_shortage(scheme, space.disks)
     return ClassFacts(

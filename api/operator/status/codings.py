@@ -52,7 +52,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         {scheme_for_part(scheme, 0).disks for scheme in await survey.read_once_per_poll(read_redundancy_schemes_in_use)}
     )
     layout = read_layout(survey.config) if is_work_folder(survey.config.base) else ServerLayout()
-    reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
+    limits, codings = survey.limits_for_usable_space, survey.facts.codings
     used = await read_erasure_schemes_in_use(survey)
     default = parse_storage_scheme(survey.config.coded) if "+" in survey.config.coded else None
     if (
@@ -69,7 +69,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             text = f"too few disks for {buckets if names else 'objects that are waiting to be rewritten'}: {reason}"
             report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
         usable = (
-            usable_erasure_coded_bytes(space.disks, survey.writable_statuses, scheme, reserve)
+            usable_erasure_coded_bytes(space.disks, survey.writable_statuses, scheme, limits)
             if names or scheme == default
             else None
         )

@@ -8,6 +8,7 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * The lost disks have at most m fragments of any stripe.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from api.operator.status.rewrites import read_rewrites
 from api.operator.status.risk import is_converting, read_first_chunks
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import COPIES, read_layout, should_grow_to_three_copies
+from cluster.planner.text import describe_metadata_risk
 from cluster.ports import routable_host_of
 from cluster.text import plural
 from cluster.work_folder import server_folders
@@ -330,12 +332,14 @@ def _describe_zone_loss(cluster: ClusterLayout, hosts: int) -> Iterator[str]:
 
 
 def _describe_coding_tolerance(cluster: ClusterLayout) -> Iterator[str]:
-    """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives."""
+    """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives, or if
+    the members on these drives survive fewer failures."""
     drives = [site.drive for site in cluster.disks if site.drive]
     shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
+    members = Counter(site.drive for site in cluster.members if site.drive in drives)
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
         verdict = f"erasure coding {scheme.k}+{scheme.m} survive the loss of {disks}"
-        yield (
-            f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
-        ) + shared
+        text = f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
+        risk = describe_metadata_risk(members.values(), len(cluster.members), scheme.m)
+        yield text + (shared or (risk and f"; but {risk}"))

@@ -21,6 +21,7 @@ from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
+from cluster.limits import Limits
 from cluster.local.hints import trilith_executable
 from cluster.planner.model import BucketUsage
 from metaraft.protocol.calls import MetaCalls
@@ -183,6 +184,18 @@ class StatusInputs:
     def writable_statuses(self) -> list[NodeStatus]:
         """The statuses of the available disks whose free space can be used."""
         return [status for status in self.statuses if status.state != "read_only"]
+
+    @property
+    def limits_for_usable_space(self) -> Limits:
+        """The limits whose reserves the usable space excludes on each disk.
+
+        Disks fill up together, so the members' reserve applies to all disks if a member shares a drive with one. It
+        always applies on a server, as in `cluster.planner.space`, because a server moves its members between drives.
+        """
+        drives = {self.memory.drives.get(one.slot) for one in self.members}
+        if self.config.is_server or any(one.volume.drive in drives for one in self.statuses):
+            return self.config.limits
+        return replace(self.config.limits, free_bytes_min=0, free_percent_min=0)
 
     async def read_once_per_poll[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status

@@ -1,6 +1,7 @@
 """The rules of a server's layout, for 1 to 16 drives of mixed sizes, kinds and health."""
 
 from collections import Counter
+from contextlib import nullcontext
 from copy import replace
 from itertools import combinations, product
 
@@ -16,12 +17,14 @@ from cluster.limits import GIB, MIB, Limits
 from cluster.placement import Placement
 from cluster.planner.model import BucketUsage, Choices, Drive, Redundancy, Server
 from cluster.planner.plan import (
+    check_replacement,
     is_noticeably_better,
     plan_first_start,
     plan_growth,
     plan_improvement,
     plan_removal_of_drives,
     plan_restore,
+    plan_takeover,
 )
 from cluster.planner.space import SMALL_OBJECT_BYTES, capacities, missing_bytes, usable_bytes_of_server
 from cluster.planner.text import describe_layout, describe_protection, describe_steps
@@ -347,3 +350,49 @@ def test_the_real_placement_reaches_the_usable_space_before_a_drive_is_full(size
     files, per_file = Counter(one.node for order in orders for one in order), usable_bytes_of_server(server) / chunks
     for name, size in capacities(server).items():
         assert files[name] * per_file / server.default.data <= 1.05 * size
+
+
+@pytest.mark.parametrize(
+    ("words", "stored_gib", "new_gib", "reason"),
+    [
+        ("100 100 100 100", 100, 60, ""),
+        ("100 100 100 100", 100, 50, "the objects need about 2.6 GiB more"),
+        ("100 100 100 100", 199, 100, ""),
+        ("100 400 400 400 400", 400, 10, ""),
+        ("5s 100 100 100", 50, 3, ""),
+        ("5s 100 100 100", 50, 1, "its metadata member"),
+    ],
+)
+def test_a_smaller_replacement_needs_space_for_the_roles_of_its_folder(words, stored_gib, new_gib, reason):
+    server = started(words)
+    server = holding(server, BucketUsage("b", server.default, stored_gib * GIB))
+    server = replace(server, drives=(replace(server.drives[0], works=False, free_bytes=0), *server.drives[1:]))
+    with pytest.raises(Refused, match=reason) if reason else nullcontext():
+        check_replacement(server, drive(0, new_gib))
+
+
+@pytest.mark.parametrize(
+    ("words", "choices", "scheme"),
+    [
+        ("100", Choices(), "1"),
+        ("100 100", Choices(parity=1), "2"),
+        ("100 100 100", Choices(parity=2), "2+1"),
+        ("100 100 100 100", Choices(), "2+2"),
+        ("100 100 100 100", Choices(parity=1), "3+1"),
+        ("100 100 100 100", Choices("3", parity=2), "3"),
+        ("800 800 800 800 100", Choices(parity=2), "2+2"),
+        ("100 " * 32, Choices(parity=4), "12+4"),
+    ],
+)
+def test_a_takeover_has_the_parity_of_minio_as_far_as_the_drives_allow(words, choices, scheme):
+    server = plan_takeover(drives(words), choices).after
+    assert (str(server.default), server.choices) == (scheme, choices)
+    assert all(one.has_objects for one in server.drives)
+
+
+@given(new_servers(most=10))
+def test_the_protection_names_each_loss_that_the_members_do_not_survive(server):
+    text, members = describe_protection(server), [one.members for one in server.drives]
+    lost = max(map(sum, combinations(members, server.default.parity)))
+    assert ("trilith recover" in text) == (2 * lost >= sum(members))
+    assert "backup" in text or lost < sum(members) or max(members) == lost

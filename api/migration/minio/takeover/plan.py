@@ -19,6 +19,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Self
 
+import msgspec
+
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import ReportedItems
 from api.migration.minio.drives.kept_files import KeptFiles, can_delete, find_kept_files
@@ -27,8 +29,11 @@ from api.migration.minio.drives.survey import ContentKind, ContentTotals
 from api.migration.minio.takeover.findings import MinioDataAndSettings
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from cluster.local.server_drives import measure_new_drive
 from cluster.local.takeover import JOURNAL_FILE, enclosing_minio_folder, find_hidden_clusters
-from cluster.planner.plan import SMALL_RESERVE
+from cluster.planner.model import Choices, Plan, Redundancy
+from cluster.planner.plan import SMALL_RESERVE, plan_takeover
+from cluster.planner.space import shares_of_data
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of_folder
 from cluster.work_folder import INNER_NAME
@@ -55,26 +60,6 @@ TAKEOVER_MODE_VARIABLE = "TRILITH_TAKEOVER"
 
 
 @dataclass(frozen=True)
-class Redundancy:
-    """The redundancy of the new cluster. Objects of 1 MiB or more are erasure-coded with `coding`, if it is set. All
-    other objects get `copies` replicas."""
-
-    copies: int
-    coding: tuple[int, int] | None = None
-
-    @property
-    def coded(self) -> str:
-        """The erasure coding in the format of the setting `coded`, such as `4+2`. It is empty without erasure
-        coding."""
-        return "{}+{}".format(*self.coding) if self.coding else ""
-
-    @property
-    def overhead_factor(self) -> float:
-        """The total number of bytes stored on all disks for each byte of a large object."""
-        return sum(self.coding) / self.coding[0] if self.coding else self.copies
-
-
-@dataclass(frozen=True)
 class FileSystemSpace:
     """The required, free and reserved bytes on one file system. Each byte of content takes at most `bytes_per_byte`
     bytes on that file system, and `bytes_per_large_byte` bytes if it belongs to an object of 1 MiB or more."""
@@ -95,19 +80,6 @@ class FileSystemSpace:
         needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
         lack = "" if self.fits else f", so {human_bytes(self.needed + self.reserve - self.free)} are missing"
         return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}{lack}"
-
-
-def choose_redundancy(coding: tuple[int, int], disks: int, copies: int | None) -> Redundancy:
-    """Choose the redundancy of the new cluster. Does no I/O.
-
-    MinIO's erasure `coding` is kept, with fewer fragments if there are fewer disks, unless the user has requested
-    `copies`.
-    """
-    width = min(sum(coding), disks)
-    parity = min(coding[1], width // 2)
-    if copies or not parity or width < 3:
-        return Redundancy(copies or min(disks, 3))
-    return Redundancy(parity + 1, (width - parity, parity))
 
 
 def is_move_takeover_requested() -> bool | None:
@@ -133,13 +105,16 @@ class TakeoverPlan:
     moves: bool
     used: Mapping[Path, int] = field(default_factory=dict)
     kept: Mapping[Path, KeptFiles] = field(default_factory=dict)
+    choices: Choices = field(default_factory=Choices)
 
     @classmethod
     def from_findings(
-        cls, findings: MinioDataAndSettings, folders: Sequence[Path], copies: int | None, *, moves: bool
+        cls, findings: MinioDataAndSettings, folders: Sequence[Path], given: Choices, *, moves: bool
     ) -> Self:
-        storage = choose_redundancy(findings.survey.dominant_coding, len(folders), copies)
-        copy = cls(findings, folders, storage, moves=False)
+        """Plan a takeover with the `given` choices, to which MinIO's parity is added unless they have a scheme."""
+        choices = given if given.scheme else msgspec.structs.replace(given, parity=findings.parity)
+        layout = plan_takeover([*map(measure_new_drive, folders)], choices)
+        copy = cls(findings, folders, layout.after.default, moves=False, choices=choices)
         return copy.as_move() if moves else copy
 
     def as_move(self) -> Self:
@@ -147,6 +122,12 @@ class TakeoverPlan:
         layout, buckets = self.findings.layout, [one.name for one in self.findings.survey.buckets]
         kept = {one: find_kept_files(one, buckets, has_plain_files=layout.format == "fs") for one in layout.folders}
         return replace(self, moves=True, kept=kept, used={one: _folder_disk_usage(one) for one in self.folders})
+
+    def plan_layout(self) -> Plan:
+        """Return the layout of the new server, with the scheme for which the space is checked."""
+        fixed = msgspec.structs.replace(self.choices, scheme=str(self.storage))
+        layout = plan_takeover([*map(measure_new_drive, self.folders)], fixed, self.limits)
+        return replace(layout, after=replace(layout.after, choices=self.choices))
 
     @cached_property
     def limits(self) -> Limits:
@@ -166,18 +147,17 @@ class TakeoverPlan:
         groups = defaultdict[object, list[Path]](list)
         for folder, existing_path in existing.items():
             groups[volume_of_folder(existing_path).file_system or existing_path.stat().st_dev].append(folder)
-        spaces, all_bytes = [], max(1, sum(one.total for one in usage.values()))
+        sizes = {folder: usage[folder].total // len(group) for group in groups.values() for folder in group}
+        shares = dict(zip(sizes, shares_of_data(storage, [*sizes.values()]), strict=True))
+        spaces = []
         for group in groups.values():
             total, _, free = usage[group[0]]
             if used := sum(self.used.get(one, 0) for one in group):
                 free += used + _RESTART_TOLERANCE_BYTES
-            is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
-            share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
-            reserve = max(limits.disk_reserve_bytes, limits.free_bytes_min, total * limits.free_percent_min / 100)
-            per_byte = share * max(storage.copies, storage.overhead_factor), share * storage.overhead_factor
-            spaces.append(
-                FileSystemSpace(tuple(group), self._needed_bytes(group, share), free, int(reserve), *per_byte)
-            )
+            share = sum(shares[one] for one in group)
+            reserve = max(limits.disk_reserve_bytes, limits.member_reserve_bytes(total))
+            per_byte = share * max(storage.parity + 1, storage.overhead_factor), share * storage.overhead_factor
+            spaces.append(FileSystemSpace(tuple(group), self._needed_bytes(group, share), free, reserve, *per_byte))
         return spaces
 
     def _needed_bytes(self, group: Sequence[Path], share: float) -> int:
@@ -202,11 +182,11 @@ class TakeoverPlan:
         if kind.is_compressed and not kind.is_encrypted and self.findings.settings.get("compress"):
             size = min(size, totals.stored_bytes)
         if kind.size_class != "large":
-            return size * storage.copies if kind.size_class == "small" else 0
-        data, parity = storage.coding or (1, 0)
+            return size * (storage.parity + 1) if kind.size_class == "small" else 0
+        data, parity = storage if storage.is_coded else (1, 0)
         chunks, padding = totals.bytes // CHUNK_BYTES, -(CHUNK_BYTES // data) % _BLOCK_BYTES
         extra = parity * (chunks * padding + totals.parts * _BLOCK_BYTES // 2)
-        extra += (chunks + totals.parts) * max(data + parity, storage.copies) * _FILE_BYTES
+        extra += (chunks + totals.parts) * storage.width * _FILE_BYTES
         return size * storage.overhead_factor + extra
 
     @property
@@ -274,10 +254,7 @@ class TakeoverPlan:
             yield f"bucket    {one.name}: {plural(one.objects, 'version')}, {human_bytes(one.bytes)}"
         counts = plural(len(found.buckets), "bucket"), plural(found.objects, "version"), human_bytes(found.bytes)
         yield f"total     {', '.join(counts)}, {plural(found.users, 'user')}"
-        yield (
-            "stored    "
-            f"{f'erasure-coded {storage.coded}' if storage.coding else plural(storage.copies, 'copy', 'copies')}"
-        )
+        yield f"stored    {f'erasure-coded {storage}' if storage.is_coded else storage.describe()}"
         yield from (f"space     {one}" for one in self.space_by_file_system())
         yield from (f"not freed {phrase}" for phrase in self._describe_kept_files())
         if (

@@ -91,6 +91,7 @@ from cluster.disk import write_file
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.local.endpoints import STARTING_FILE, Endpoints
 from cluster.local.sections import edit_config
+from cluster.local.server_layout import default_redundancy
 from cluster.local.settings import change_settings
 from cluster.local.takeover import (
     COPYING_VARIABLE,
@@ -101,6 +102,7 @@ from cluster.local.takeover import (
     minio_activity_times,
     minio_may_have_run,
 )
+from cluster.planner.model import Choices
 from cluster.ports import format_listen_address
 from cluster.text import human_bytes, plural, plural_with_commas
 
@@ -130,7 +132,8 @@ class Takeover:
     """Takes over the data in MinIO's folders, or resumes an unfinished takeover.
 
     `spec` describes the server, `minio_folders` lists MinIO's folders, and `variables` contains MinIO's environment
-    variables. `create` creates the cluster in the opened folders, and accepts additional configuration fields.
+    variables. `create` creates the cluster in the opened folders, and accepts its layout and additional configuration
+    fields. `choices` are those of the command line.
     """
 
     spec: HostSpec
@@ -138,6 +141,7 @@ class Takeover:
     variables: dict[str, str]
     certificate: tuple[str, str] | None
     create: Callable[..., None]
+    choices: Choices = dataclasses.field(default_factory=Choices)
     _checked_plan: TakeoverPlan | None = None
     _move: MinioKeyRemover | None = None
 
@@ -180,20 +184,16 @@ class Takeover:
         return self._findings.survey
 
     def _plan_new_cluster(self) -> dict[str, Any]:
-        """Print and check the plan, and return the configuration fields for the new cluster."""
+        """Print and check the plan, and return the arguments for `create`."""
         require_no_objects_in_other_cluster(self.minio_folders)
         for path in self.spec.folders:
             require_write_permission(path)
         moves = bool(is_move_takeover_requested())
         planned = self._print_and_check_plan(
-            TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=moves)
+            TakeoverPlan.from_findings(self._findings, self.spec.folders, self.choices, moves=moves)
         )
         state = TakeoverConfig(fingerprint=self._survey.fingerprint, moves=moves)
-        return {
-            "scheme": planned.storage.coded or str(planned.storage.copies),
-            "limits": planned.limits,
-            "takeover": state,
-        }
+        return {"plan": planned.plan_layout(), "takeover": state}
 
     def _print_and_check_plan(self, planned: TakeoverPlan) -> TakeoverPlan:
         """Print a plan, check that it may be carried out, and return it.
@@ -226,7 +226,9 @@ class Takeover:
             print_message(
                 f"resuming the move; {plural(earlier.versions, 'version')} ({human_bytes(earlier.bytes)}) already moved"
             )
-        planned = TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=False)
+        # The space checks need the scheme that the cluster was created with, whatever is left of MinIO's data.
+        storage = default_redundancy(load(folders.base / FILE_NAME), len(self.spec.folders))
+        planned = TakeoverPlan(self._findings, self.spec.folders, storage, moves=False)
         moves = earlier is not None or (state.moves if asks_move is None else asks_move)
         values = {key: value for key, value in self._findings.settings.items() if key != _AUTO_ENCRYPTION}
         # Each start checks a move again until MinIO is locked out, because a snapshot may have been taken meanwhile.

@@ -174,7 +174,8 @@ def _translate_config_changes(
     every = dict.fromkeys(previous) | targets_from_variables(new)
     targets = {name: target for name, target in every.items() if name in ids or target != previous.get(name)}
     refuse_unsupported_protections(new)
-    check_redundancy_meets_parity(requested_parity(new), config.copies, config.coded)
+    if (parity := requested_parity(new)) > requested_parity(old):
+        check_redundancy_meets_parity(parity, config.copies, config.coded)
     for name in filter(_SERVICE_SWITCH_PATTERN.fullmatch, new.unused_variable_names):
         if name in after and parse_on_off_value(after[name]) is not False:
             raise Refused(

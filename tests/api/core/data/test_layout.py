@@ -1,5 +1,9 @@
 """Hosts, drives and file systems, compared with zones, replicas and capacities."""
 
+from copy import replace
+
+import pytest
+
 from api.core.data.layout import (
     DiskInWrongZone,
     DiskLocation,
@@ -10,6 +14,7 @@ from api.core.data.layout import (
     usable_erasure_coded_bytes,
 )
 from chunkd.protocol.messages import NodeStatus
+from cluster.limits import Limits
 from cluster.volumes import Capacity, Volume
 from metaraft.protocol.model import Disk, ErasureCoded, Replicated
 
@@ -88,9 +93,20 @@ def with_free_space(words: str) -> tuple[list[Disk], list[NodeStatus]]:
     return disks, statuses
 
 
+def reserves(for_disks: int, percent: float = 0) -> Limits:
+    return Limits(disk_reserve_bytes=for_disks, free_bytes_min=0, free_percent_min=percent)
+
+
+@pytest.mark.parametrize(("disk_free", "volume_free", "usable"), [(400, 400, 350), (100, 400, 99), (40, 40, 0)])
+def test_usable_space_ends_where_a_member_refuses_writes(disk_free, volume_free, usable) -> None:
+    disks, [status] = with_free_space(f"aa{disk_free}")
+    status = replace(status, volume_total=1000, volume_free=volume_free)
+    assert usable_bytes(disks, [status], 1, reserves(1, percent=5)) == usable
+
+
 def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> None:
     def usable(words: str, copies: int = 3, reserve: int = 0) -> int | None:
-        return usable_bytes(*with_free_space(words), copies, reserve)
+        return usable_bytes(*with_free_space(words), copies, reserves(reserve))
 
     assert usable("aa90 bb90 cc90") == usable("aa900 ad900 bb900 cc90") == 90
     assert usable("aa90 bb90 cc90", reserve=10) == 80
@@ -102,7 +118,7 @@ def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> No
 
 def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> None:
     def usable(words: str) -> int | None:
-        return usable_erasure_coded_bytes(*with_free_space(words), ErasureCoded(4, 2), 0)
+        return usable_erasure_coded_bytes(*with_free_space(words), ErasureCoded(4, 2), reserves(0))
 
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90") == usable("aa90 ab90 ag90 bc90 bd90 ce90 cf90") == 360
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90 dg90") == 420

@@ -127,14 +127,16 @@ def test_only_the_first_buckets_with_one_copy_are_named() -> None:
 
 
 CODED = "buckets with erasure coding 4+2 survive the loss of any 2 disks"
+RECOVERY = "; but the loss of 2 drives with metadata needs `trilith recover`, which may lose the last writes"
 
 
 @pytest.mark.parametrize(
     ("disks", "host", "drive", "last"),
     [
-        ("a1x a4x b2y b5y c3z c6z", True, True, f"{CODED}: photos"),
+        ("a1x a4x b2y b5y c3z c6z", True, True, f"{CODED}: photos{RECOVERY}"),
+        ("a1x a4x b7y b5y c8z c6z", True, True, f"{CODED}: photos"),
         ("a1x a1x a1x b2y b2y c3z c3z", True, True, f"{CODED}: photos; but disks share drives"),
-        ("a1x a4x a7w b2y b5y c3z c6z", False, True, f"{CODED}: photos"),
+        ("a1x a4x a7w b2y b5y c3z c6z", False, True, f"{CODED}: photos{RECOVERY}"),
     ],
 )
 def test_a_coding_survives_the_loss_of_m_disks(disks, host, drive, last):

@@ -16,7 +16,7 @@ export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
     </fieldset>
     ${isCoded
       ? html`<label key="coded">Data and parity fragments<input name="coded" required placeholder="4+2" defaultValue=${coded} spellcheck="false" autocapitalize="off" />
-          <small>4+2 needs six disks, and survives the loss of any two. ${hint}</small></label>`
+          <small>4+2 needs six disks, and its data survives the loss of any two. ${hint}</small></label>`
       : html`<label key="copies">Number of copies<input type="number" name="copies" min=${least} required defaultValue=${copies ?? 3} /></label>`}
   `;
 }

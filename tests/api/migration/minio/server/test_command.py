@@ -193,6 +193,11 @@ def test_protecting_variables_are_obeyed():
     assert "EC:4 cannot be honored" in run("server d{1...8}", code=1, STORAGE_CLASS_STANDARD="EC:4")
 
 
+def test_copies_below_the_storage_class_are_refused_before_the_server_is_created():
+    assert "EC:2 cannot be honored" in run("server d{1...4} --copies 2", code=1, STORAGE_CLASS_STANDARD="EC:2")
+    assert not Path("d1/cluster.toml").exists()
+
+
 def test_a_variable_wins_over_a_stored_key_for_as_long_as_it_is_set():
     run()
     write_stored_variables(config(), {"MINIO_SITE_REGION": "stored"})

@@ -1,4 +1,4 @@
-"""How a takeover stores its copies, and how much space a move needs."""
+"""How much space a move needs."""
 
 import shutil
 from collections import Counter
@@ -8,25 +8,12 @@ import pytest
 from api.migration.minio.drives.kept_files import KeptFiles
 from api.migration.minio.drives.survey import BucketScanTotals, ContentKind, ContentTotals, DriveScanResult
 from api.migration.minio.takeover.findings import MinioDataAndSettings
-from api.migration.minio.takeover.plan import Redundancy, TakeoverPlan, choose_redundancy
+from api.migration.minio.takeover.plan import TakeoverPlan
 from cluster.limits import GIB
+from cluster.planner.model import Redundancy
 
 PLAIN = ContentKind("large", (1, 0), is_compressed=False, is_encrypted=False)
 COMPRESSED_AND_ENCRYPTED = PLAIN._replace(is_compressed=True, is_encrypted=True)
-
-
-@pytest.mark.parametrize(
-    ("coding", "disks", "copies", "storage"),
-    [
-        ((1, 0), 1, None, Redundancy(1)),
-        ((1, 1), 2, None, Redundancy(2)),
-        ((2, 2), 3, None, Redundancy(2, (2, 1))),
-        ((2, 2), 4, 3, Redundancy(3)),
-        ((12, 4), 32, None, Redundancy(5, (12, 4))),
-    ],
-)
-def test_the_copies_are_coded_as_far_as_the_disks_allow(coding, disks, copies, storage):
-    assert choose_redundancy(coding, disks, copies) == storage
 
 
 @pytest.fixture
@@ -42,8 +29,8 @@ def plan_move(tmp_path, monkeypatch):
             found.buckets[0].objects += count
         links = KeptFiles(Counter({"have hard links": linked_gib * GIB}), {"have hard links": "films/a"})
         kept = {tmp_path / f"d{number}": links for number in range(drive_count)}
-        findings, folders = MinioDataAndSettings(None, found, {}, {}, {}), [one / ".trilith" for one in kept]
-        return TakeoverPlan(findings, folders, Redundancy(1), moves=True, kept=kept)
+        findings, folders = MinioDataAndSettings(None, found, {}, {}, {}, 0), [one / ".trilith" for one in kept]
+        return TakeoverPlan(findings, folders, Redundancy(1, 0), moves=True, kept=kept)
 
     return plan
 

@@ -17,8 +17,10 @@ from api.migration.minio.takeover.plan import TakeoverPlan
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.local import create
+from cluster.local.server_layout import read_choices
 from cluster.local.setup import decode_host_config_backup, encode_host_config_backup
 from cluster.local.takeover import COPYING_VARIABLE, cluster_folder
+from cluster.planner.model import Choices
 from tests.minio_volumes.volumes import VARIABLES, unpack
 
 
@@ -126,3 +128,30 @@ def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
     assert load(volume.inner / FILE_NAME).is_minio_takeover_unfinished
     volume.meanwhile = lambda: None
     volume.start(code)
+
+
+def test_the_plan_shows_the_layout_of_a_takeover_and_the_server_records_the_parity(volume, tmp_path):
+    (tmp_path / "four").mkdir()
+    drives = unpack("four-drives", tmp_path / "four")
+
+    def run(*options):
+        environment = VARIABLES | {COPYING_VARIABLE: None}
+        done = CliRunner().invoke(main, ["server", *map(str, drives), *options], env=environment)
+        assert done.exit_code == 0, (done.output, done.exception)
+        return done.output
+
+    before = sorted(tmp_path.rglob("*"))
+    assert re.search(r"Trilith copies this data.*layout of 4 folders.*coding 2\+2", run("--plan"), re.DOTALL)
+    assert sorted(tmp_path.rglob("*")) == before
+    run()
+    config = load(drives[0] / ".trilith" / FILE_NAME)
+    assert (config.coded, read_choices(config)) == ("2+2", Choices(parity=2))
+    os.utime(drives[0] / ".minio.sys/tmp")
+    assert "erasure coding 2+2" in run("--plan")
+
+
+def test_the_plan_fails_if_the_data_does_not_fit(volume, monkeypatch):
+    usage = shutil.disk_usage("/")._replace(total=2**30, free=270 * 2**20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    done = CliRunner().invoke(main, ["server", str(volume.drive), "--plan"], env=VARIABLES)
+    assert (done.exit_code, "MiB are missing" in done.output) == (1, True)

@@ -12,8 +12,9 @@ import { SchemeFields, schemeOf } from "../../parts/scheme.js";
 
 const NAMES = ["STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE", "REDUCED_REDUNDANCY", "EXPRESS_ONEZONE"];
 
-function describeFaultTolerance({ survives_disks: disks, survives_zone: zone, shares_drives: shares }) {
-  return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}${shares ? ", but disks share drives" : ""}` : "nothing";
+function describeFaultTolerance({ survives_disks: disks, survives_zone: zone, shares_drives: shares, may_need_recovery: recovery }) {
+  const caveat = shares ? ", but disks share drives" : recovery ? ", but the metadata may need recovery" : "";
+  return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}${caveat}` : "nothing";
 }
 
 // Checkboxes for the disks that a class can use: the disks of STANDARD, and the current disks of the class `own`.
