@@ -1,6 +1,5 @@
 """`trilith server` gains drives by its command line, and loses them by one command."""
 
-import json
 import shutil
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
+from tests.driver.drives import assert_has, restart_with, schemes
 from tests.long_timeouts import use_long_timeouts
 from tests.minio_volumes import volumes as of_minio
 from tests.probe.servers import Server
@@ -16,33 +16,14 @@ from tests.stored import volumes
 pytestmark = pytest.mark.probe
 
 
-def restart_with(site, drives, *options):
-    server = site.servers[0]
-    with site.stopped():
-        server.drives = drives
-        own = [word for word in server.command if str(word).startswith("--") and "address" in word]
-        server.command = ["server", *(drive.folder for drive in drives), *own, *options]
-    wait(site.status, lambda found: found["state"] != "silent")
-
-
 def grow(site, count, *options):
     drives = site.servers[0].drives
     restart_with(site, drives + [site.new_drive(f"new-{number}") for number in range(len(drives), count)], *options)
     site.wait_ok()
 
 
-def schemes(site, *buckets):
-    found = (json.loads(site.run("bucket", "show", name, "--json").stdout) for name in buckets)
-    return [one.get("coded") or one["copies"] for one in found]
-
-
 def advice(site):
     return " ".join(one["command"] for one in site.status()["findings"] if one["severity"] == "advice")
-
-
-def assert_has(site, objects):
-    for key, body in objects.items():
-        assert site.http.s3("GET", f"/files/{key}").body == body
 
 
 @pytest.mark.simulated
@@ -53,11 +34,11 @@ def test_one_folder_grows_to_four_and_to_six_but_for_the_buckets_whose_owner_has
     grow(site, 4)
     site.run("bucket", "add", "later")
     assert schemes(site, "files", "scratch", "later") == ["2+2", 1, "2+2"]
-    assert (len(site.status()["members"]), "--coded" in advice(site)) == (3, False)
+    assert (len(site.status()["members"]), "disk layout" in advice(site)) == (3, False)
     grow(site, 6)
     site.run("bucket", "add", "last")
     assert schemes(site, "files", "last") == ["2+2", "4+2"]
-    assert "bucket set files --coded 4+2" in advice(site)
+    assert "disk layout --improve" in advice(site)
     with site.stopped():
         site.servers[0].drives[0].erase()
     site.wait_ok()

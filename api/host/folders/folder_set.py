@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from api.host.folders import forks
-from api.host.folders.folder import HostFolder
+from api.host.folders.folder import CANCELLED_FILE, HostFolder
 from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
 from api.host.folders.own_files import (
     CLUSTER_KEY,
@@ -43,14 +43,15 @@ from api.host.folders.work import open_work_folder, set_link, set_work_folder_li
 from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import LAYOUT_FILE
+from cluster.host_files import CHOICES_FILE, LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
-from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
+from cluster.local.server_layout import ServerLayout, current_choices, decode_choices, decode_layout
 from cluster.local.supervisor import hold_supervisor_pid_file
 from cluster.local.takeover import enclosing_minio_folder
+from cluster.planner.model import Choices
 from cluster.work_folder import (
     DRIVES_FILE,
     HOME_LINK,
@@ -86,6 +87,7 @@ class FolderSet(ExitStack):
         self.is_server = self.keeps_copies = is_server
         self.base = self.home = paths[0]
         self._check = check
+        self._root_device = str(os.stat("/").st_dev)
         self._copy = HostFilesCopy()
         self._work_folder_files: Files = {}
         self._placement = NodePlacement({}, {}, {str(paths[0])}, [])
@@ -102,16 +104,41 @@ class FolderSet(ExitStack):
         return decode_layout(self._copy.files.get(LAYOUT_FILE, b""))
 
     @property
+    def choices(self) -> Choices:
+        recorded = decode_choices(self._copy.files.get(CHOICES_FILE, b""))
+        return current_choices(self.config, self.layout, recorded or Choices())
+
+    @property
+    def server_folders(self) -> list[ServerFolder]:
+        """The folders in which the server has nodes, including folders that are missing."""
+        given, named, listed = {str(one.path): one for one in self.folders}, self.choices.metadata_drive, []
+        for path, nodes in self._nodes_by_folder.items():
+            one = given.get(path) or HostFolder(Path(path))
+            works = one in self.used_folders and not one.problem
+            is_ssd = path == named if named in given else one.rotates is False
+            volume = one.volume
+            listed.append(ServerFolder(path, nodes, works, one.rotates, volume.file_system, volume.drive, is_ssd))
+        return listed
+
+    @property
     def drive_count(self) -> int:
         """The number of folders in which the server has a disk, including folders that are missing."""
         locations = self._placement.locations
         return len({locations[node.name].folder for node in self.config.chunkd if node.name in locations})
 
     @property
+    def staying_drive_count(self) -> int:
+        """The number of folders in which the server has a disk that is not being removed."""
+        staying = {node.name for node in self.config.chunkd}.difference(self.layout.leaving)
+        return sum(not staying.isdisjoint(nodes) for nodes in self._nodes_by_folder.values())
+
+    @property
     def new_folders(self) -> list[HostFolder]:
         """The given folders that the server has not added yet: empty drives, and drives with an unused disk of this
         cluster."""
         mounts, retired = {one.path: one.scan.mount for one in self.folders}, self.layout.retired
+        used, devices = [one.path for one in self.used_folders], {one.scan.device for one in self.used_folders}
+        devices.add(self._root_device)
         return [
             one
             for one in self.folders
@@ -122,19 +149,18 @@ class FolderSet(ExitStack):
                 one.scan.cluster_id == self.config.cluster_id
                 or (
                     not (one.scan.cluster_id or one.scan.has_foreign_files)
-                    and is_new_drive(one.path, mounts, [other.path for other in self.used_folders])
+                    and is_new_drive(one.path, mounts, used, is_apart=one.scan.device not in devices)
                 )
             )
         ]
 
     @property
     def needs_layout_change(self) -> bool:
-        """Whether the server must add or remove a drive, or has fewer members than a new server of its size would
-        have."""
+        """Whether the server must add or remove a drive, or has fewer members than its layout needs."""
         layout, config = self.layout, self.config
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
-        lacks_members = len(config.member) < MEMBERS <= self.drive_count and not is_reachable_by_other_hosts(config)
+        lacks_members = len(config.member) < layout.members_min and not is_reachable_by_other_hosts(config)
         return layout.is_changing or bool(self.new_folders) or self.drive_count > layout.drives or lacks_members
 
     @property
@@ -144,6 +170,14 @@ class FolderSet(ExitStack):
         for name, one in sorted(self._placement.locations.items()):
             nodes[one.folder] = (*nodes.get(one.folder, ()), name)
         return nodes
+
+    @property
+    def leaving_folders(self) -> list[Path]:
+        """The folders that are being removed from the server, as they were given."""
+        layout = self.layout
+        paths = [path for path, nodes in self._nodes_by_folder.items() if not {*nodes}.isdisjoint(layout.leaving)]
+        # A folder has no nodes during the last step of its removal.
+        return [enclosing_minio_folder(Path(one)) for one in paths or (layout.retired[-1:] if layout.leaving else ())]
 
     def _is_folder_retired(self, one: HostFolder) -> bool:
         path = str(one.path)
@@ -179,6 +213,20 @@ class FolderSet(ExitStack):
         if not is_work_folder(self.base):
             self.enter_context(hold_supervisor_pid_file(self.base / RUN_NAME))
         self.refresh(new_generation=True)
+
+    def inspect(self) -> bool:
+        """Find the host's nodes in the folders like `open`, but without locking or changing anything. Returns whether
+        the folders contain a cluster."""
+        self._read_all_folders(HostFolder.scan_without_lock, SPIN_UP_TIMEOUT_S)
+        if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
+            self._require_no_hidden_cluster()
+            return False
+        self._choose_current_host_files()
+        for one in self._cluster_folders():
+            self._accept_file_changes(one, is_start=True)
+        self._locate_nodes()
+        self._validate_node_locations()
+        return True
 
     def can_run_without_work_folder(self) -> bool:
         """Return whether the host can run directly from its only folder, without a temporary work folder.
@@ -275,13 +323,14 @@ class FolderSet(ExitStack):
 
         if self._is_folder_retired(one):
             return FolderFinding(
-                "advice", f"the folder {name} was taken out of the server; remove it from the command line"
+                "advice",
+                f"the folder {name} was taken out of the server; remove it from the command line, "
+                "but keep its files until the status is ok",
             )
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None
         if one.failure:
-            failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_drive_failure(one))
-            return replace(failed, failure=one.failure)
+            return self._finding_for_failed_drive(one, nodes)
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
             return cause(f"the folder {name} is missing", remedy if nodes else "Create the folder on its drive")
@@ -321,6 +370,14 @@ class FolderSet(ExitStack):
             text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
             return FolderFinding("degraded", text)
         return None
+
+    def _finding_for_failed_drive(self, one: HostFolder, nodes: tuple[str, ...]) -> FolderFinding:
+        name, remedy = str(enclosing_minio_folder(one.path)), self._remedy_for_drive_failure(one)
+        text = f"the drive of {name} has failed ({one.failure})"
+        if one.scan.is_cancelled:
+            text = f"the replacement of the drive of {name} was cancelled"
+            remedy += f". To use the drive after all, delete {one.path / CANCELLED_FILE}"
+        return FolderFinding("degraded", text, (), nodes, remedy, name, failure=one.failure)
 
     def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
@@ -368,12 +425,15 @@ class FolderSet(ExitStack):
             if not one.hangs and (is_new or one.scan.config):
                 require_write_permission(one.path)
 
-    def _create_cluster(self, create: Callable[[], object]) -> None:
+    def _require_no_hidden_cluster(self) -> None:
         for one in self.folders:  # a folder that does not respond may contain a cluster
             if one.reading.hangs:
                 raise Unavailable("DriveHangs", f"{one.path} hangs, and no other folder has a cluster")
             if one.reading.error and not isinstance(one.reading.error, FileNotFoundError):
                 raise one.reading.error
+
+    def _create_cluster(self, create: Callable[[], object]) -> None:
+        self._require_no_hidden_cluster()
         first = self.folders[0]
         first.path.mkdir(parents=True, exist_ok=True)
         first.lock_for_writing()
@@ -621,9 +681,7 @@ class FolderSet(ExitStack):
             )
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
-            working = {str(one.path) for one in self.used_folders if not one.problem}
-            listed = [ServerFolder(path, nodes, path in working) for path, nodes in self._nodes_by_folder.items()]
-            if listed != server_folders(self.base):
+            if (listed := self.server_folders) != server_folders(self.base):
                 write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
             ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
             paths = {path for one in ours for path in (one.path, enclosing_minio_folder(one.path))}

@@ -8,6 +8,7 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * The lost disks have at most m fragments of any stripe.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from api.operator.status.rewrites import read_rewrites
 from api.operator.status.risk import is_converting, read_first_chunks
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import COPIES, read_layout, should_grow_to_three_copies
+from cluster.planner.text import describe_metadata_risk
 from cluster.ports import routable_host_of
 from cluster.text import plural
 from cluster.work_folder import server_folders
@@ -102,6 +104,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     sites = _locations_with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
     cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
+    cluster = replace(cluster, without_weight=frozenset(one.disk_id for one in space.disks if not one.weight))
     facts.protection = assess_failure_tolerance(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
@@ -218,6 +221,8 @@ class ClusterLayout:
     level: int
     codings: Mapping[ErasureCoded, Sequence[str]] = field(default_factory=dict)
     classes: Mapping[str, Scheme] = field(default_factory=dict)
+    without_weight: frozenset[bytes] = frozenset()
+    """The disks that get no new chunks, such as the disk on a server's metadata SSD."""
 
     @property
     def replicated_schemes(self) -> list[Scheme]:
@@ -242,7 +247,7 @@ class ClusterLayout:
         scheme, names = Replicated(self.copies), join_names([*disks.values()])
         if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & disks.keys()) for one in self.replicated_schemes):
             return f"a write may be acknowledged by {names} alone"
-        if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys()):
+        if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys() - self.without_weight):
             return f"writes stop without {names}"
         for name, other in self.classes.items():
             if disks and not zones.is_durable(
@@ -327,12 +332,14 @@ def _describe_zone_loss(cluster: ClusterLayout, hosts: int) -> Iterator[str]:
 
 
 def _describe_coding_tolerance(cluster: ClusterLayout) -> Iterator[str]:
-    """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives."""
+    """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives, or if
+    the members on these drives survive fewer failures."""
     drives = [site.drive for site in cluster.disks if site.drive]
     shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
+    members = Counter(site.drive for site in cluster.members if site.drive in drives)
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
         verdict = f"erasure coding {scheme.k}+{scheme.m} survive the loss of {disks}"
-        yield (
-            f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
-        ) + shared
+        text = f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
+        risk = describe_metadata_risk(members.values(), len(cluster.members), scheme.m)
+        yield text + (shared or (risk and f"; but {risk}"))

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 import trio
+from msgspec.structs import replace
 
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.worker_reports import ClusterWorkerStates
@@ -20,7 +21,9 @@ from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
+from cluster.limits import Limits
 from cluster.local.hints import trilith_executable
+from cluster.planner.model import BucketUsage
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
@@ -74,13 +77,14 @@ class RootCause(NamedTuple):
 
     It explains the faults of its `nodes`, and of all nodes on its `host`. `name` is the same in all processes. `remedy`
     is the advice that ends the finding's text, after the sentence that says whether clients are served and data is at
-    risk.
+    risk. `drives` is the number of drives after an addition or a removal of drives.
     """
 
     name: str
     nodes: Collection[str] = ()
     remedy: str = ""
     host: str | None = None
+    drives: int = 0
 
 
 class ClassifiedFinding(NamedTuple):
@@ -118,6 +122,8 @@ class StatusPollState:
     quorum_since_s: float = 0.0
     # Cache of the buckets that use each erasure coding scheme. The first element is the cache's expiry time.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
+    # Cache of the buckets' usage, for the planner of a server's layout. The first element is the cache's expiry time.
+    bucket_usage: tuple[float, tuple[BucketUsage, ...]] = (-math.inf, ())
     # The buckets with few copies whose owners are known to have chosen that number.
     chosen_buckets: set[str] = field(default_factory=set)
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
@@ -179,6 +185,18 @@ class StatusInputs:
         """The statuses of the available disks whose free space can be used."""
         return [status for status in self.statuses if status.state != "read_only"]
 
+    @property
+    def limits_for_usable_space(self) -> Limits:
+        """The limits whose reserves the usable space excludes on each disk.
+
+        Disks fill up together, so the members' reserve applies to all disks if a member shares a drive with one. It
+        always applies on a server, as in `cluster.planner.space`, because a server moves its members between drives.
+        """
+        drives = {self.memory.drives.get(one.slot) for one in self.members}
+        if self.config.is_server or any(one.volume.drive in drives for one in self.statuses):
+            return self.config.limits
+        return replace(self.config.limits, free_bytes_min=0, free_percent_min=0)
+
     async def read_once_per_poll[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status
         poll."""
@@ -224,12 +242,15 @@ class SectionReport:
         cause: RootCause | None = None,
         is_effect: bool = False,
         folder: str = "",
+        waits_for: tuple[str, ...] = (),
+        cancel: tuple[str, ...] = (),
     ) -> None:
         """Add a finding (an entry that describes a problem or gives advice) to the status report.
 
         `arguments` are the arguments of the suggested `trilith` command, which runs on `host` (by default this
         process's host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as
-        in `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain.
+        in `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain. `cancel` has the
+        arguments of the command that cancels the work in progress.
         """
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
@@ -237,7 +258,7 @@ class SectionReport:
         has_location = bool(arguments or folder) or host is not None
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
-        command = shlex.join((*arguments, "--dir", base) if base else arguments)
+        command = shlex.join(_with_cluster_folder(arguments, base))
         # The cluster folder is unknown, and `up` in a wrong folder would create a cluster. So put a placeholder that a
         # shell rejects into the suggested command.
         if not base and arguments[:1] == ("up",):
@@ -247,6 +268,8 @@ class SectionReport:
         since = None if since_ms is None else iso_time(since_ms)
         location = (host, folder or folders.get((host, node), base)) if has_location else ("", "")
         finding = Finding(severity, text, self._subject, *location, since, seen, command, passing or progress, progress)
+        undo = f"{trilith_executable()} {shlex.join(_with_cluster_folder(cancel, base))}" if cancel else ""
+        finding = replace(finding, waits_for=waits_for, cancel_command=undo)
         self.classified.append(ClassifiedFinding(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
@@ -301,6 +324,12 @@ class SectionReport:
         """
         items = [((*item, one), one == state) for *item, state in current for one in dict.fromkeys((*possible, state))]
         self.tables.append((labels, [(name, text, float)], items))
+
+
+def _with_cluster_folder(arguments: Sequence[str], folder: str) -> list[str]:
+    """Add the option `--dir FOLDER` to the arguments of a command, unless `folder` is empty. It precedes any `--`."""
+    at = arguments.index("--") if "--" in arguments else len(arguments)
+    return [*arguments[:at], *(("--dir", folder) if folder else ()), *arguments[at:]]
 
 
 def join_names(names: Sequence[str]) -> str:

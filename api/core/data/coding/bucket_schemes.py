@@ -1,6 +1,7 @@
 """Finds the storage schemes (replication or erasure coding) that the buckets of a cluster use."""
 
 from cluster.errors import suppress_refused
+from cluster.planner.model import Redundancy
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.buckets import GetBucketSetting, ListBuckets
@@ -19,14 +20,14 @@ def parse_storage_scheme(text: str) -> Scheme:
     return ErasureCoded(int(first), int(parity)) if parity else Replicated(int(first))
 
 
+def redundancy_of_scheme(scheme: Scheme) -> Redundancy:
+    """Return a scheme in the form that the planner of a server's layout uses."""
+    return Redundancy(scheme.k, scheme.m) if isinstance(scheme, ErasureCoded) else Redundancy(1, scheme.n - 1)
+
+
 def tolerated_disk_losses(scheme: Scheme) -> int:
     """Return how many disks can be lost without losing data stored with this scheme."""
     return scheme.m if isinstance(scheme, ErasureCoded) else scheme.n - 1
-
-
-def disk_bytes_per_byte(scheme: Scheme) -> float:
-    """Return how many bytes of disk space the scheme uses for each byte of a large object."""
-    return scheme.disks / (scheme.disks - tolerated_disk_losses(scheme))
 
 
 async def has_owner_chosen_scheme(meta: MetaCalls, bucket: str) -> bool:
