@@ -101,7 +101,12 @@ async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
 @pytest.mark.usefixtures("_slow_disks")
 @pytest.mark.parametrize("versioned", [False, True])
 async def test_an_import_copies_again_what_is_lost(versioned):
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+    async with (
+        running_cluster(cluster_id="source") as one,
+        running_cluster() as other,
+        served(one) as source,
+        served(other) as target,
+    ):
         if versioned:
             await one.put("/buckets/default/versioning", b'{"versioning": "enabled"}')
         for key, data in {"a": OLD, "b": NEW}.items():

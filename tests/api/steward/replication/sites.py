@@ -204,6 +204,6 @@ async def site(*, foreign=False, stewards=1, **options):
 @asynccontextmanager
 async def two_sites(*, foreign=False, **target):
     """The first has the second as its target `far`."""
-    async with site(foreign=foreign) as far, site() as near:
+    async with site(foreign=foreign, cluster_id="far-cluster") as far, site() as near:
         await near.add_target(far, **target)
         yield near, far
