@@ -158,8 +158,8 @@ def _is_upload_direction(source: str, target: str) -> bool:
         kinds = ["folder" if Path(text).is_dir() else "bucket" for text in (source, target)]
         if "folder" not in kinds:
             raise click.UsageError(
-                f"there is no folder {source!r}; if that is a bucket, write ./{target} to download it into a new "
-                "folder (`trilith cp -r` copies between buckets)"
+                f"there is no folder {source!r}; to download a bucket into a new folder, write ./FOLDER "
+                "(`trilith cp -r` copies between buckets)"
             )
     if kinds[0] == kinds[1]:
         raise click.UsageError(
