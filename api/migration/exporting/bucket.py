@@ -45,8 +45,10 @@ _OLDER_VERSIONS_MESSAGE = (
 @dataclass(slots=True)
 class _Forecast:
     """What a plan expects to stay at the target. `foreign_key` is a key with content that this cluster does not have.
-    `obstructed` has the keys that can be sent only if the target's keys below them are removed."""
+    `obstructed` has the keys that can be sent only if the target's keys below them are removed. `is_open` means
+    that the bucket stays public while objects are sent."""
 
+    is_open: bool = False
     foreign_key: str | None = None
     obstructed: dict[str, ComparedKey] = field(default_factory=dict)
 
@@ -79,6 +81,8 @@ class BucketExport(TargetBucket):
                 here, has_versions=has_versions, is_enabled=stays_enabled, exists=exists
             )
             omitted, forecast = 0, _Forecast()
+            if exists and self._settings.stays_open():
+                forecast.is_open = any(map(self._keeps_surplus_object, comparison))
             for found in comparison:
                 omitted += len(found.difference.omitted)
                 self._add_key_to_plan(found, sizes, plan, forecast, has_lock=has_lock)
@@ -108,11 +112,7 @@ class BucketExport(TargetBucket):
     ) -> None:
         difference, name, conflicts = found.difference, f"{self._name}/{found.key}", self._make_conflict_finder(found)
         sizes.equal += len(difference.pairs)
-        for version, copy in difference.pairs:
-            if version.tags is not None and copy.tags is not None and version.tags != copy.tags:
-                if why := conflicts.why_tags_stay(copy, parse_tags(copy.tags), parse_tags(version.tags)):
-                    plan.failed.add(name, why)
-                sizes.retagged += not why
+        self._add_tags_to_plan(found, sizes, plan)
         sizes.surplus += len(difference.surplus)
         kept = self._add_surplus_to_plan(found, plan, has_lock=has_lock)
         sizes.kept += len(kept)
@@ -127,6 +127,8 @@ class BucketExport(TargetBucket):
             staying = (*staying, *difference.replaced.values())
         elif found.obstacle:
             forecast.obstructed[found.key] = found
+        elif forecast.is_open and _sends_older_version(found):
+            plan.failed.add(name, _OLDER_VERSIONS_MESSAGE)
         else:
             for version in difference.missing:
                 sizes.add(version.size)
@@ -135,6 +137,17 @@ class BucketExport(TargetBucket):
                 plan.surplus_versions.add(name, "it is replaced by a different object of this cluster")
         if any(not one.marker for one in staying):
             forecast.foreign_key = forecast.foreign_key or found.key
+
+    def _add_tags_to_plan(self, found: ComparedKey, sizes: BucketPlan, plan: Plan) -> None:
+        conflicts = self._make_conflict_finder(found)
+        for version, copy in found.difference.pairs:
+            if version.tags is not None and copy.tags is not None and version.tags != copy.tags:
+                if why := conflicts.why_tags_stay(copy, parse_tags(copy.tags), parse_tags(version.tags)):
+                    plan.failed.add(f"{self._name}/{found.key}", why)
+                sizes.retagged += not why
+
+    def _keeps_surplus_object(self, found: ComparedKey) -> bool:
+        return any(not one.marker for one in self._split_surplus(found)[1])
 
     def _removes_null_marker(self, found: ComparedKey) -> bool:
         return bool(select_null_markers((*self._split_surplus(found)[0], *self._select_replaced_null_markers(found))))
@@ -398,7 +411,7 @@ class BucketExport(TargetBucket):
         whether the bucket was closed. A bucket that could not be opened again stays open."""
         is_needed = False
         for found in comparison if comparison.placement == "versions" else ():
-            if any(not one.marker for one in self._split_surplus(found)[1]):
+            if self._keeps_surplus_object(found):
                 return False
             is_needed |= _sends_older_version(found)
         if is_needed:

@@ -160,6 +160,12 @@ class BucketSettingsExporter:
         """Return whether a setting of the target's bucket grants anonymous access."""
         return any(self._opens_bucket(name, one) for name, one, _ in self._list_granting_settings(also_wanted=True))
 
+    def stays_open(self) -> bool:
+        """Return whether the target's bucket grants anonymous access with a setting that has this cluster's value."""
+        outdated = {name for name, _, _ in self._list_granting_settings(also_wanted=False)}
+        found = self._list_granting_settings(also_wanted=True)
+        return any(name not in outdated and self._opens_bucket(name, one) for name, one, _ in found)
+
     def _list_granting_settings(self, *, also_wanted: bool) -> Iterator[tuple[str, bytes, bool]]:
         """Yield the name and the document of each setting at the target that can grant access, and whether the export
         may replace it. Without `also_wanted`, the settings that have this cluster's value are skipped."""

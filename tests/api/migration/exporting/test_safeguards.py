@@ -308,6 +308,19 @@ def test_the_plan_lists_the_settings_that_the_export_sets_and_leaves_out(here, t
 
 
 @blocking
+def test_the_plan_names_the_older_versions_that_a_public_bucket_cannot_get(here, there):
+    fill(here, "/site")
+    exporting.set_versioning(here, "site")
+    set_policy(here, "site", statement("Allow", "s3:GetObject", "site/*"))
+    export(here, there)
+    fill(there, "/site/theirs")
+    fill(here, "/site/page", "/site/page", "/site/single")
+    plan, report = export(here, there, "--plan", code=8), export(here, there, code=8)
+    assert (plan["buckets"][0]["objects"], plan["failed"]["first"]) == (report["sent"], report["errors"])
+    assert (report["sent"], [*report["errors"]]) == (1, ["site/page"])
+
+
+@blocking
 def test_the_report_explains_foreign_items_once_and_warns_of_a_foreign_expiry(here, there):
     fill(here, "/shop", "/shop/invoice")
     fill(there, "/shop", "/theirs")
