@@ -1,35 +1,44 @@
 """Refuses the headers that a view would ignore, although the client relies on their effect. Does no I/O.
 
 A view lists the headers that it honours in `@described(headers=...)`. Any other header that could change the result,
-such as a condition, a checksum or an `x-amz-` header, is refused. So a new S3 header is refused until a view lists it.
+such as a condition, a checksum or an ACL, is refused.
 """
 
 import re
 from collections.abc import Mapping
-from fnmatch import fnmatchcase
-from functools import lru_cache
+from functools import cache, lru_cache
 
 from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS
 from api.runtime.openapi.parameters import DIGEST_HEADERS
 from cluster.errors import Refused
 
-_SIGNIFICANT_IN_READ = re.compile(
-    "x-amz-(?!meta-|checksum-mode$).*|x-(?:copy|minio)-.*|x-(?:http-)?method.*|x-metadata-directive"
-    "|x-trilith-(?:replica|original)|x-version-id|if-match|if-unmodified-since"
+_SIGNIFICANT = (
+    *("if-match", "if-unmodified-since", "x-copy-*", "x-metadata-directive", "x-http-method*", "x-method-override"),
+    *("x-amz-acl", "x-amz-grant-*", "x-amz-object-ownership", "x-amz-*expected-bucket-owner", "x-amz-mfa"),
+    *("x-amz-*object-lock-*", "x-amz-bypass-*", "x-amz-if-*", "x-amz-copy-*", "x-amz-rename-*", "x-amz-*-directive"),
+    *("x-amz-tagging", "x-amz-website-*", "x-amz-write-offset-bytes", "x-amz-bucket-namespace", "x-amz-client-token"),
+    *(
+        "x-amz-transition-*",
+        "x-amz-skip-*",
+        "x-amz-confirm-*",
+        "x-minio-extract",
+        "x-trilith-replica",
+        "x-trilith-original",
+    ),
 )
-"""Matches the headers that could change the result of a GET or HEAD. `Range` and the conditions of a cache only save
-transfer, so a server may ignore them (RFC 9110 13.1, 14.2)."""
+"""The patterns for the headers of HTTP, S3 and MinIO that could change the result of any request. Encryption and the
+storage class are not listed: every view for content honours them, and the `trilith` command sends them everywhere."""
 
-_SIGNIFICANT_IN_WRITE = re.compile(
-    f"{_SIGNIFICANT_IN_READ.pattern}|x-amz-meta-.*|if-.*|(?:content-)?range|content-(?:encoding|md5)|(?:repr-|content-)?digest"
-    "|x-crc64nvme"
+_VERSION = ("x-version-id", "x-amz-version-id")
+
+_OF_WRITE = (
+    *("if-*", "range", "content-range", "content-encoding", "x-amz-meta-*", "x-amz-trailer", "x-amz-mp-object-size"),
+    *DIGEST_HEADERS,
 )
 
-_ALWAYS_ACCEPTED = (
-    *("x-amz-security-token", "x-amz-date", "x-amz-user-agent", "x-amz-content-sha256"),
-    # These apply to every view that creates or reads content, and the `trilith` command sends them in all requests.
-    *("x-amz-server-side-encryption*", "x-amz-storage-class"),
-)
+_SIGNIFICANT_BY_METHOD = {"GET": _VERSION, "HEAD": _VERSION, "DELETE": (*_OF_WRITE, *_VERSION, "x-minio-force-delete")}
+"""The additional patterns for each method; the default is `_OF_WRITE`. In a read, `Range` and the conditions of a cache
+only save transfer, so a server may ignore them (RFC 9110 13.1, 14.2)."""
 
 _VALUES_OF_LIBRARIES = frozenset(
     {"", "application/json", "application/octet-stream", "application/x-www-form-urlencoded", "text/plain"}
@@ -61,7 +70,7 @@ def refuse_unsupported_headers(method: str, headers: Mapping[str, str], honoured
             raise Refused(
                 "InvalidArgument", f"content-range is not allowed with {method}: nothing is written partially"
             )
-        hints = [hint for pattern, hint in _ALTERNATIVES.items() if fnmatchcase(name, pattern)]
+        hints = [hint for pattern, hint in _ALTERNATIVES.items() if _matches(name, (pattern,))]
         problem = f"works only in the S3 API; {hints[0]}" if hints else "is not supported in this request"
         problem += "; use the query parameter version" if name == "x-version-id" else ""
         raise Refused(
@@ -95,9 +104,14 @@ def refuse_metadata_of_copy(headers: Mapping[str, str]) -> None:
 
 @lru_cache(maxsize=32)  # cached because a client sends the same header names with every request
 def _unsupported_headers(method: str, honoured: tuple[str, ...], *names: str) -> list[str]:
-    significant = _SIGNIFICANT_IN_READ if method in ("GET", "HEAD") else _SIGNIFICANT_IN_WRITE
-    return [name for name in names if significant.fullmatch(name) and not _matches(name, _ALWAYS_ACCEPTED + honoured)]
+    significant = _SIGNIFICANT + _SIGNIFICANT_BY_METHOD.get(method, _OF_WRITE)
+    return [name for name in names if _matches(name, significant) and not _matches(name, honoured)]
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
-    return any(fnmatchcase(name, pattern.lower()) for pattern in patterns)
+    return _compile(patterns).fullmatch(name) is not None
+
+
+@cache
+def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    return re.compile("|".join(patterns).lower().replace("*", ".*"))

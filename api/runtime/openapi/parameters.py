@@ -109,7 +109,8 @@ NEW_OBJECT_HEADERS = (
 DIGEST_HEADERS = (
     "Content-MD5",
     "Repr-Digest",
-    "*digest",
+    "digest*",
+    "content-digest*",
     "x-crc64nvme*",
     "x-amz-checksum-*",
     "x-amz-sdk-checksum-algorithm*",

@@ -4,7 +4,11 @@ import base64
 import hashlib
 import zlib
 
+from api.protocols.rest.headers import STORED_HEADERS
+from api.protocols.rest.unsupported_headers import refuse_unsupported_headers
+from api.protocols.s3.protocol.operations import OPERATIONS
 from api.runtime.http.digests import DIGESTS, Digester
+from cluster.errors import suppress_refused
 from tests.api.protocols.s3.permissions.users import root_of
 from tests.api.whole_cluster import refused, running_cluster
 
@@ -77,7 +81,6 @@ async def test_a_header_that_a_request_cannot_honour_is_refused_and_changes_noth
             ("PUT /objects/k", {"x-amz-copy-source": "default/kept"}),
             ("PUT /objects/k", {"x-amz-write-offset-bytes": "7"}),
             ("PUT /objects/k", {"x-amz-trailer": "x-amz-checksum-crc32"}),
-            ("PUT /objects/k", {"x-amz-invented-next-year": "1"}),
             ("PUT /objects/k", {"x-copy-source-version": "null"}),
             ("PUT /objects/k", {"range": "bytes=0-1"}),
             ("PUT /objects/k", COPY | {"x-copy-source-range": "bytes=0-1"}),
@@ -108,6 +111,19 @@ async def test_a_header_that_a_request_cannot_honour_is_refused_and_changes_noth
             refused(response, 412, "PreconditionFailed")
         assert [one["key"] for one in (await cluster.get("/objects")).json["objects"]] == ["kept"]
         assert (await cluster.get("/objects/kept")).body == b"content"
+
+
+def test_every_header_of_an_s3_write_is_refused_unless_a_view_honours_it() -> None:
+    names = {
+        name for operation in OPERATIONS if operation.method not in ("GET", "HEAD") for name in operation.understood
+    }
+    of_content = {*STORED_HEADERS, "content-type", "x-amz-storage-class"} - {"content-encoding"}
+    ignored = set()
+    for name in names - of_content:
+        with suppress_refused("InvalidHeader"):
+            refuse_unsupported_headers("PUT", {name: "1"}, ())
+            ignored.add(name)
+    assert {name for name in ignored if not name.startswith("x-amz-server-side-encryption")} == set()
 
 
 async def test_the_headers_that_tools_and_proxies_add_to_every_request_are_accepted() -> None:
