@@ -33,7 +33,7 @@ _VERSION = ("x-version-id", "x-amz-version-id")
 
 _OF_WRITE = (
     *("if-*", "range", "content-range", "content-encoding", "x-amz-meta-*", "x-amz-trailer", "x-amz-mp-object-size"),
-    *DIGEST_HEADERS,
+    *(*DIGEST_HEADERS, "x-minio-force-create"),
 )
 
 _SIGNIFICANT_BY_METHOD = {"GET": _VERSION, "HEAD": _VERSION, "DELETE": (*_OF_WRITE, *_VERSION, "x-minio-force-delete")}
