@@ -21,8 +21,8 @@ def refuse_unmounted_drives(folders: Sequence[Path], metadata_drive: str = "") -
     """Check that no folder of a new server is at or below a mount point without its drive. Blocks.
 
     Such a mount point is either listed in /etc/fstab, or is on the root file system while the same place of another
-    folder has a drive, as with /mnt/d1/data and /mnt/d2/data. The `metadata_drive` may be the system drive. Raises
-    Refused (NotMounted).
+    folder has a drive, as with /mnt/d1/data and /mnt/d2/data. The mount point need not exist. The `metadata_drive`
+    may be the system drive. Raises Refused (NotMounted).
     """
     paths, root = [Path(os.path.realpath(one)) for one in folders], os.stat("/").st_dev
     for point in _listed_mount_points():
@@ -33,7 +33,8 @@ def refuse_unmounted_drives(folders: Sequence[Path], metadata_drive: str = "") -
         for other, point in (pair for pair in mounted if _device(pair[1]) != root):
             twin = Path(*path.parts[: len(point.parts)])
             is_alike = twin.parent == point.parent and path.relative_to(twin) == other.relative_to(point)
-            if is_alike and _device(twin) == root and not _is_mounted(twin):
+            # An automounter deletes the mount point of a drive that is not mounted.
+            if is_alike and (_device(twin) or _device(twin.parent)) == root and not _is_mounted(twin):
                 raise Refused(
                     "NotMounted",
                     f"a drive is mounted at {point}, but none at {twin}; mount it first. "
