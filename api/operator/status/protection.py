@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from api.core.data.coding.bucket_schemes import has_owner_chosen_scheme
 from api.core.data.coding.placement import unsupported_coding_reason
@@ -24,6 +25,7 @@ from api.operator.status.rewrites import read_rewrites
 from api.operator.status.risk import is_converting, read_first_chunks
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import COPIES, read_layout, should_grow_to_three_copies
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.planner.text import describe_metadata_risk
 from cluster.ports import routable_host_of
 from cluster.text import plural
@@ -104,7 +106,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     sites = _locations_with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
     cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
-    cluster = replace(cluster, without_weight=frozenset(one.disk_id for one in space.disks if not one.weight))
+    folders = {
+        name: str(enclosing_minio_folder(Path(one.path)))
+        for one in server_folders(survey.config.base)
+        for name in one.nodes
+    }
+    without_weight = frozenset(one.disk_id for one in space.disks if not one.weight)
+    cluster = replace(cluster, without_weight=without_weight, folders=folders)
     facts.protection = assess_failure_tolerance(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
@@ -223,6 +231,8 @@ class ClusterLayout:
     classes: Mapping[str, Scheme] = field(default_factory=dict)
     without_weight: frozenset[bytes] = frozenset()
     """The disks that get no new chunks, such as the disk on a server's metadata SSD."""
+    folders: Mapping[str, str] = field(default_factory=dict)
+    """By node name, the folder of a server that contains the node."""
 
     @property
     def replicated_schemes(self) -> list[Scheme]:
@@ -245,7 +255,8 @@ class ClusterLayout:
         pools = {site.disk_id: site.pool for site in self.disks if site.pool}
         zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks}, pools)
         scheme, names = Replicated(self.copies), join_names([*disks.values()])
-        if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & disks.keys()) for one in self.replicated_schemes):
+        writable = disks.keys() - self.without_weight
+        if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & writable) for one in self.replicated_schemes):
             return f"a write may be acknowledged by {names} alone"
         if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys() - self.without_weight):
             return f"writes stop without {names}"
@@ -281,7 +292,7 @@ def assess_failure_tolerance(
     else:
         lines += _describe_loss_tolerance("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
-            lines += _describe_drive_loss(drives, drive_harms, is_spread=len(hosts) > 1)
+            lines += _describe_drive_loss(drives, drive_harms, cluster.folders, is_spread=len(hosts) > 1)
         lines += _describe_zone_loss(cluster, len(hosts))
     lines += _describe_coding_tolerance(cluster)
     if single_copy_buckets:
@@ -307,14 +318,16 @@ def _describe_loss_tolerance(
 
 
 def _describe_drive_loss(
-    drives: dict[str, list[DiskLocation]], harms: dict[str, str], *, is_spread: bool
+    drives: dict[str, list[DiskLocation]], harms: dict[str, str], folders: Mapping[str, str], *, is_spread: bool
 ) -> Iterator[str]:
+    def title(drive: str) -> str:
+        node = drives[drive][0].name
+        return f"the drive of {node if is_spread else folders.get(node, node)}"
+
     if is_spread and len(drives) == 1:
         yield "all hosts store their data on the same drive of one machine, so there is no protection against its loss"
     else:
-        yield from _describe_loss_tolerance(
-            "drive", drives, harms, lambda drive: f"the drive of {drives[drive][0].name}"
-        )
+        yield from _describe_loss_tolerance("drive", drives, harms, title)
 
 
 def _describe_zone_loss(cluster: ClusterLayout, hosts: int) -> Iterator[str]:
