@@ -56,6 +56,7 @@ def test_new_mount_points_are_used_only_once_their_drives_are_mounted():
     with site.stopped():
         server.command[2:2] = points = sorted(parent.iterdir())
     wait(lambda: str(site.status()["reasons"]).count("looks like a mount point without its drive") == 3)
+    assert f"disk add {points[0]} --dir {server.folder}`" in site.run("server", server.folder, *points, "--plan")
     time.sleep(20)
     assert not [*parent.glob("*/*")]
     with site.stopped():
@@ -73,7 +74,10 @@ def test_a_new_server_does_not_start_on_a_mount_point_without_its_drive():
     for inner in ("", "data"):
         said = site.run("server", server.folder / inner, bare / inner, code=1)
         assert f"a drive is mounted at {server.folder}, but none at {bare}" in said
+        absent = bare.with_name("absent")
+        assert f"but none at {absent}" in site.run("server", server.folder / inner, absent / inner, "--plan", code=1)
     assert site.run("server", "--plan", server.folder, bare / "data")
+    assert site.run("server", "--plan", server.folder, absent / "data")
     unmounted.FSTAB = site.file("fstab", f"# drives\nLABEL=a {server.folder} ext4\nLABEL=b {bare}\\0402 ext4 nofail\n")
     assert f"lists a drive for {bare} 2, but it is not" in site.run("server", f"{bare} 2/data", code=1)
     assert site.run("server", "--plan", server.folder)

@@ -2,11 +2,14 @@
 
 import json
 import re
+from threading import Event
 
 import pytest
 
+from api.host.admin import reshape
 from api.host.folders import folder as host_folder
 from api.migration.minio import run_server
+from cluster.errors import Unavailable
 from cluster.limits import GIB, MIB
 from cluster.local import server_drives
 from tests.driver import Site, wait
@@ -97,6 +100,8 @@ def test_one_hard_drive_serves_without_its_ssd(is_added):
         add_drives(site, ssd=5)
     wait_for_leader_on(site, site.servers[0].drives[1])
     assert schemes(site, "files") == [1]
+    summary = str(site.status()["protection"]["summary"])
+    assert [f"loss of the drive of {one}:" in summary for one in folders(site)] == [True, False]
     restart_with(site, site.servers[0].drives[:1])
     wait(lambda: site.http.s3("PUT", "/files/after", b"x").status == 200)
     assert_has(site, objects)
@@ -145,6 +150,26 @@ def test_a_server_with_a_chosen_coding_below_its_storage_class_starts_after_grow
     restart_with(site, site.servers[0].drives)
     site.servers[0].running.wait_for("the storage class EC:3 is not met")
     assert_has(site, objects)
+
+
+@pytest.mark.parametrize("step", ["ensure_target", "_adjust_member_count"])
+def test_the_plan_of_an_interrupted_growth_is_the_layout_that_the_server_gets(step):
+    start(site := new_nas(a=80))
+    works, fails = getattr(reshape, step), Event()
+
+    def fail(*_):
+        fails.set()
+        raise Unavailable("NotStarted", "interrupted")
+
+    setattr(reshape, step, fail)
+    restart_with(site, site.servers[0].drives + [sized_drive(site, name, 80) for name in "bcd"])
+    wait(fails.is_set)
+    with site.stopped():
+        planned = json.loads(site.run("server", *folders(site), "--plan", "--json").stdout)
+        setattr(reshape, step, works)
+    site.wait_ok()
+    assert [planned["default"]] == schemes(site, "files") == ["2+2"]
+    assert len(planned["members"]) == len(site.status()["members"]) == 3
 
 
 def test_a_removal_is_refused_if_the_small_drives_lack_space_for_their_copies():

@@ -3,7 +3,7 @@
 `api.host.admin.reshape` carries out that change. All functions block.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from copy import replace
 from pathlib import Path
 
@@ -83,18 +83,7 @@ def ensure_target(config: Config, previous_disks: Collection[str]) -> LayoutTarg
         for one in server.drives:
             if one.folder in working and not one.works and disks[one.folder] not in previous_disks:
                 raise Unavailable("NotStarted", f"the new disk in {one.folder} does not respond")
-        # The new plan must be no worse than the last one, which new disks are not part of.
-        planned = {name for name, weight in old.weights.items() if weight} if old else None
-        drives = (
-            replace(one, has_objects=disks[one.folder] in planned and not one.is_reserved)
-            if planned is not None
-            else replace(one, has_objects=one.has_objects and disks[one.folder] in previous_disks)
-            for one in server.drives
-        )
-        server = replace(server, drives=tuple(drives))
-        count = sum(one.has_objects for one in server.drives)
-        default = Redundancy.parse(old.default) if old and is_automatic else default_redundancy(config, count)
-        plan = plan_growth(replace(server, default=default))
+        plan = plan_growth(server_as_last_planned(server, config, layout, disks, previous_disks))
     if layout.is_reverting:
         cancelled = {*map(Redundancy.parse, layout.automatic[1:])} - {plan.after.default}
         plan = replace(plan, replaced=plan.replaced | cancelled)
@@ -102,6 +91,25 @@ def ensure_target(config: Config, previous_disks: Collection[str]) -> LayoutTarg
     change_layout(config, lambda old: replace(old.with_target(target, is_automatic=is_automatic), undo=None))
     wait_until_host_files_saved(Path(config.base))
     return target
+
+
+def server_as_last_planned(
+    server: Server, config: Config, layout: ServerLayout, disks: Mapping[str, str], previous_disks: Collection[str]
+) -> Server:
+    """Return a server in the middle of a change, with the default and the drives for objects of its last plan.
+
+    A new plan must be no worse than that one, which new disks are not part of. `disks` has the disk of each folder.
+    """
+    old = layout.target
+    drives = tuple(
+        replace(one, has_objects=bool(old.weights.get(disks[one.folder])) and not one.is_reserved)
+        if old
+        else replace(one, has_objects=one.has_objects and disks[one.folder] in previous_disks)
+        for one in server.drives
+    )
+    if old and layout.has_automatic_redundancy(config):
+        return replace(server, drives=drives, default=Redundancy.parse(old.default))
+    return replace(server, drives=drives, default=default_redundancy(config, sum(one.has_objects for one in drives)))
 
 
 def _with_previous_default(server: Server, layout: ServerLayout) -> Server:

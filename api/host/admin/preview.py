@@ -7,7 +7,7 @@ from typing import Self
 
 import msgspec
 
-from api.host.admin.layout import read_server
+from api.host.admin.layout import read_server, server_as_last_planned
 from api.host.folders.folder_set import FolderSet
 from cluster.errors import Refused
 from cluster.local.hosts import is_reachable_by_other_hosts
@@ -56,7 +56,13 @@ def preview_start(paths: Sequence[Path], given: Choices) -> LayoutPreview:
         raise Refused("NotAServer", "this cluster is open to other hosts, so new folders only become additional disks")
     running = next((one.path for one in folders.used_folders if supervisor_pid(one.path) is not None), None)
     server = _read_stopped_server(folders) if running is None else read_server(load_supervisor_config(running))
-    listed = {one.path: one for one in folders.server_folders}
+    listed, layout = {one.path: one for one in folders.server_folders}, folders.layout
+    is_growing = layout.is_changing and bool(layout.previous_disks)
+    is_growing &= not (layout.leaving or layout.cancel or layout.is_reverting)
+    if is_growing:
+        disks = {path: disk_of_folder(folders.config, one) for path, one in listed.items()}
+        known = replace(server, drives=tuple(one for one in server.drives if one.folder in disks))
+        server = server_as_last_planned(known, folders.config, layout, disks, layout.previous_disks)
     drives = [
         replace(one, works=one.works and one.folder in listed and listed[one.folder].works) for one in server.drives
     ]
@@ -66,8 +72,8 @@ def preview_start(paths: Sequence[Path], given: Choices) -> LayoutPreview:
     server = replace(
         server, drives=(*drives, *new), choices=replace(given, scheme=server.choices.scheme, parity=parity)
     )
-    lines = [one.text_with_remedy for one in folders.findings()]
-    if new or is_moved:
+    lines = [*map(folders.describe_finding, folders.findings())]
+    if new or is_moved or is_growing:
         server = (plan := plan_growth(server)).after
         lines.append(describe_plan(plan))
         if running is None:

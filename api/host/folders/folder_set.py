@@ -45,7 +45,7 @@ from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import CHOICES_FILE, LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import recover_command
+from cluster.local.hints import recover_command, trilith_executable
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import ServerLayout, current_choices, decode_choices, decode_layout
@@ -315,6 +315,11 @@ class FolderSet(ExitStack):
                 found.append(FolderFinding("degraded", text, ("disk", "remove", path), names, remedy, path))
         return [*found, *(FolderFinding("advice", text) for text in self._notices)]
 
+    def describe_finding(self, finding: FolderFinding) -> str:
+        """Return a finding for the terminal, with its remedy and its command."""
+        text, words = finding.text_with_remedy, finding.words
+        return f"{text}: `{trilith_executable()} {' '.join(words)} --dir {self.home}`" if words else text
+
     def _finding_for_folder(self, one: HostFolder) -> FolderFinding | None:
         nodes, name = self._nodes_by_folder.get(str(one.path), ()), enclosing_minio_folder(one.path)
 
@@ -382,17 +387,20 @@ class FolderSet(ExitStack):
     def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
             return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
-        if one.is_detached or self.has_quorum_without_folders([other for other in self.folders if other.failure]):
+        if one.is_detached or self.has_quorum_on_working_drives:
             return "Unmount it, and mount an empty drive in its place"
         return (
             "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
             "the next start then prints the recovery command"
         )
 
-    def has_quorum_without_folders(self, lost: Sequence[HostFolder]) -> bool:
-        """Return whether the other folders have a majority of the members."""
-        members = self.config.member
-        return 2 * sum(self.folder_of_node(node.name) not in lost for node in members) > len(members)
+    @property
+    def has_quorum_on_working_drives(self) -> bool:
+        """Whether a majority of the members remains without the folders that have failed or are missing."""
+        members, failed = self.config.member, [one for one in self.folders if one.failure]
+        lost = {name for one in self.server_folders if not one.works for name in one.nodes}
+        left = [node for node in members if node.name not in lost and self.folder_of_node(node.name) not in failed]
+        return 2 * len(left) > len(members)
 
     def detach_folder(self, folder: HostFolder) -> None:
         """Close the files of a folder whose nodes have stopped, so that its drive can be unmounted."""

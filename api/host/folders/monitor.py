@@ -35,7 +35,6 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.change_waits import ChangeWait, record_change_wait
 from cluster.local.endpoints import FAILED_FILE
-from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, SupervisedNode, Supervisor
 from cluster.local.takeover import enclosing_minio_folder
@@ -300,7 +299,7 @@ class FolderMonitor:
         is_needed = self._are_failed_drives_needed if failed == self._checked_failure[0] else None
         if len(self._folders.folders) == 1 or is_needed is False:
             return ""
-        return _KEEP_DRIVE_REMEDY if is_needed else _WAIT_REMEDY * self._folders.has_quorum_without_folders(failed)
+        return _KEEP_DRIVE_REMEDY if is_needed else _WAIT_REMEDY * self._folders.has_quorum_on_working_drives
 
     def _is_folder_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
@@ -332,13 +331,8 @@ class FolderMonitor:
                     (run / f"{FINDINGS_FILE}.new").write_bytes(msgspec.json.encode(findings))
                     (run / f"{FINDINGS_FILE}.new").replace(run / FINDINGS_FILE)
             for one in (one for one in findings if one not in shown):
-                text, words = one.text_with_remedy, one.words
                 with suppress(OSError):  # the terminal may have been closed
-                    print_message(
-                        f"{text}: `{trilith_executable()} {' '.join(words)} --dir {self._folders.home}`"
-                        if words
-                        else text
-                    )
+                    print_message(self._folders.describe_finding(one))
 
     # ---- failed drives
 
@@ -352,7 +346,8 @@ class FolderMonitor:
             self._record_whether_drives_are_needed(failed, names, facts)
             voters = [one for one in facts["members"] if not one["joining"]]
             others = [one for one in voters if one["name"] not in names]
-            is_spare = self._are_failed_drives_needed is False and 2 * len(others) > len(voters)
+            has_quorum = 2 * len(others) > len(voters) and self._folders.has_quorum_on_working_drives
+            is_spare = self._are_failed_drives_needed is False and has_quorum
             for child in [child for child in self._supervisor.children if child.name in names]:
                 if is_spare:
                     await self._supervisor.stop_node_on_failed_drive(child)

@@ -107,6 +107,18 @@ def test_a_drive_that_fails_during_a_repair_is_kept_until_a_scan_shows_that_no_o
 
 
 @pytest.mark.simulated
+def test_a_failed_drive_is_not_given_up_if_the_quorum_needs_it_because_another_is_missing():
+    site, drives = large_server()
+    unplug(site, drives[0])
+    shows(site, "no data is at risk")
+    abort(drives[1])
+    server = site.servers[0].running
+    wait(lambda: "the next start then prints the recovery command" in server.said)
+    wait(lambda: "If the metadata is lost, run" in server.said)
+    assert [text for text in ("Wait for the repair", "Unmount it") if text in server.said] == []
+
+
+@pytest.mark.simulated
 def test_a_single_copy_is_at_risk_and_its_missing_drive_is_not_given_up():
     site, drives = large_server()
     site.run("bucket", "add", "single", "--copies=1")
