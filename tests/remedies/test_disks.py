@@ -221,15 +221,15 @@ def test_an_idle_disk_with_a_trash_is_soon_shown_as_full():
 
 
 @pytest.mark.simulated
-def test_a_server_on_small_drives_is_never_ready_and_keeps_the_date_of_that_finding():
+def test_a_server_on_filled_drives_is_never_ready_and_keeps_the_date_of_that_finding():
     def dates():
         return {one["seen"] for one in site.status()["findings"] if "the member needs" in one["text"]}
 
-    said = []
-    programs.line_callbacks.append(said.append)
-    (site := Site()).begin(drives=4)
-    for drive in site.servers[0].drives:
-        drive.free_bytes = 1200 * MIB
+    (site := Site()).start(drives=4)
+    with site.stopped():
+        programs.line_callbacks.append((said := []).append)
+        for drive in site.servers[0].drives:
+            drive.free_bytes = 1200 * MIB
     while not any(line.startswith("Trilith ") for line in said):
         assert site.status()["state"] in ("silent", "unavailable")
         time.sleep(0.05)
@@ -383,6 +383,7 @@ def test_a_bucket_has_one_copy_that_nobody_chose(site):
         pass
     assert "drives for 3: forgotten. " in site.problem()["text"]
     assert not site.status()["protection"]["survives_drive"]
+    wait(lambda: site.run("ls", code=None).returncode == 0)
     site.follow()
 
 
