@@ -71,7 +71,7 @@ from cluster.twin_files import FORMAT_NAME, duplicate_file_paths, find_disks_in_
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
 
-FOUNDING_LEVEL = 6
+FOUNDING_LEVEL = 7
 """The feature level of a new cluster, which is the highest that this version supports."""
 
 DRAFT_NAME = f".{FILE_NAME}.draft"

@@ -94,7 +94,7 @@ from metaraft.protocol.model import Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """The version of the row formats. A database with another version cannot be opened."""
 
-LEVEL = 6
+LEVEL = 7
 """The highest feature level that this release supports."""
 
 REVISION_MAX = (1 << 64) - 1
