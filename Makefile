@@ -21,7 +21,7 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-tests deb site pictures release clean
+.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-hard-drives bench-tests deb site pictures release clean
 
 help:
 	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
@@ -32,7 +32,8 @@ help:
 	@echo 'make test-full  run all other checks, resuming an interrupted run; PARTS=... selects parts from tests/parts.py'
 	@echo 'make soak MINUTES=60  search for new bugs with new random seeds, full sweeps and mutants'
 	@echo 'make versions   test a cluster with the oldest and the newest library versions that pyproject.toml allows'
-	@echo 'make bench      compare Trilith with other stores, then run bench-tests; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench      compare Trilith with other stores, then run the next two targets; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench-hard-drives  compare Trilith with MinIO on emulated hard drives; ARGS=... selects rows'
 	@echo 'make bench-tests  run the tests that measure cost and speed'
 	@echo 'make compatibility  generate docs/compatibility.md from the tests of the S3 API'
 	@echo 'make deb        build a Debian package in dist'
@@ -100,15 +101,21 @@ versions:
 compatibility: setup
 	$(BIN)/python -m tests.compatibility
 
+MEASURE = PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos measure
+
 # With ARGS, this runs `trilith chaos measure bench`, which compares Trilith with the machine's limits or with a running store.
 bench: setup
 ifeq ($(ARGS),)
 	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
-	@PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos measure minio $(MINIO)
-	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-tests)
+	@$(MEASURE) minio $(MINIO)
+	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-hard-drives bench-tests)
 else
 	$(BIN)/python -P -m chaos measure bench $(ARGS)
 endif
+
+bench-hard-drives: setup
+	@.ci/packages hard-drives >&2
+	@$(MEASURE) hard-drives $(ARGS)
 
 # Runs one test at a time, and needs an idle machine. Each test prints its measurements.
 bench-tests: setup

@@ -42,17 +42,20 @@ from chaos.bench import (
     upkeep,
 )
 from chaos.bench.cpu_profile import CAUSES, Profiler
+from chaos.bench.hard_drives import rows as drive_rows
+from chaos.bench.hard_drives.drives import FILE_SYSTEMS, prepare_emulator
+from chaos.bench.hard_drives.rig import Cost, Setup
 from chaos.bench.large import run as large
 from chaos.bench.large.steps import STEPS
 from chaos.bench.machine_limits import describe_python
 from chaos.bench.minio import other_stores, tables
-from chaos.bench.minio.stores import ROLES
+from chaos.bench.minio.stores import ROLES, TRILITH
 from chaos.bench.minio.workloads import WORKLOADS, compile_go_client
 from chaos.bench.scaling import ScalingBenchmark, ScalingResult
 from chaos.harness.programs import run_program
 from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_signal
 from chaos.sim import many_disks, repair_time
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB, Limits
 from cluster.log import log_only_errors
 from cluster.text import human_bytes
@@ -220,7 +223,7 @@ def _run_and_print_store_comparison(
         ours = row.trilith
         rates = ours.per_s, *(one for other in row.others for one in (other.per_s, ours.per_s / other.per_s))
         figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
-        _print_table_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
+        _print_table_row(row.workload, row.clients, *map(_format_figure, figures))
 
     click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
     rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
@@ -233,6 +236,111 @@ def _run_and_print_store_comparison(
         for row in rows:
             _print_table_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
     return rows
+
+
+def _format_figure(figure: float | None) -> str:
+    return "-" if figure is None else f"{figure:,.{(figure < 100) + (figure < 10)}f}"
+
+
+@click.command("hard-drives")
+@click.argument("rows", nargs=-1, type=click.Choice(list(drive_rows.ROWS)))
+@click.option("--drives", type=click.Choice([1, 4]), help="Measure only this number of drives.")
+@click.option(
+    "--file-system",
+    type=click.Choice(list(FILE_SYSTEMS)),
+    default="ext4",
+    show_default=True,
+    help="File system of the drives.",
+)
+@click.option(
+    "--seconds", type=_POSITIVE_SECONDS, default=5.0, show_default=True, help="Duration of each row, in seconds."
+)
+@click.option(
+    "--keys",
+    type=click.IntRange(min=2 * drive_rows.LISTED_KEYS),
+    default=10_000,
+    show_default=True,
+    help="Number of objects for the rows with HEAD, DELETE and listings.",
+)
+@click.option(
+    "--release",
+    type=click.Path(path_type=Path, file_okay=False, exists=True, resolve_path=True),
+    help="Compare with the checkout of Trilith in this folder instead of MinIO.",
+)
+@raise_on_first_interrupt()
+@_with_benchmark_options
+def measure_hard_drives(
+    rows: tuple[str, ...],
+    drives: int | None,
+    file_system: str,
+    seconds: float,
+    keys: int,
+    release: Path | None,
+    folder: Path,
+    json_file: Path | None,
+) -> None:
+    """Compare Trilith with MinIO on emulated hard drives.
+
+    Prints Markdown tables with the selected ROWS (default: all), for one drive and for four. Fails if a request to
+    Trilith has failed. Needs root, and `minio`, a C compiler and FUSE 3, which `make bench` installs.
+    """
+    if drives and (unfit := [name for name in rows if drive_rows.ROWS[name].drives_min > drives]):
+        raise click.UsageError(f"The row {unfit[0]} needs --drives 4.")
+    if release and not (release / "api/cli/main.py").exists():
+        raise click.UsageError(f"{release} is not a checkout of Trilith.")
+    emulator = prepare_emulator(folder.resolve())
+    programs: dict[str, Sequence[str]] = {"Trilith": TRILITH}
+    programs |= {"release": ("env", f"PYTHONPATH={release}", *TRILITH)} if release else {"MinIO": ("minio",)}
+    click.echo(f"{describe_python()}\n{release or run_program('minio', '--version').splitlines()[0]}")
+    report = {}
+    for count in [drives] if drives else [1, 4]:
+        if names := [
+            name for name, row in drive_rows.ROWS.items() if row.drives_min <= count and (name in rows or not rows)
+        ]:
+            setup = Setup(emulator, count, file_system, seconds, keys)
+            click.echo(f"\n{'One drive' if count == 1 else 'Four drives'} with {file_system}:\n")
+            report[count] = {
+                store: _measure_drive_rows(store, program, folder, setup, names) for store, program in programs.items()
+            }
+            _print_drive_costs(report[count])
+            _save_json_report(report, json_file)
+    if failed := sum(len(cost.outcome.errors) for table in report.values() for cost in table["Trilith"].values()):
+        raise Unavailable("BenchmarkFailed", f"{failed} of the requests to Trilith failed")
+
+
+def _measure_drive_rows(
+    store: str, program: Sequence[str], folder: Path, setup: Setup, names: Sequence[str]
+) -> dict[str, Cost]:
+    costs: dict[str, Cost] = {}
+
+    def record(name: str, cost: Cost) -> None:
+        costs[name] = cost
+        print_message("; ".join([f"{store}, {name}: {_format_figure(cost.busy_ms)} busy ms", *cost.outcome.errors[:1]]))
+
+    try:
+        trio.run(run_until_signal, functools.partial(drive_rows.measure_rows, program, folder, setup, names, record))
+    except* Terminated:
+        raise KeyboardInterrupt from None
+    except* (Refused, Unavailable) as errors:
+        raise errors.exceptions[0] from None
+    return costs
+
+
+def _print_drive_costs(costs: dict[str, dict[str, Cost]]) -> None:
+    """Print one table. `costs` has the rows of Trilith, and then those of the other store."""
+    pairs: dict[str, Callable[[Cost], str]] = {
+        "flushes": lambda cost: _format_figure(cost.per_operation(cost.work.flushes)),
+        "seeks": lambda cost: _format_figure(cost.per_operation(cost.work.seeks)),
+        "per s": lambda cost: _format_figure(cost.outcome.operations / cost.outcome.took_s),
+        "slowest s": lambda cost: _format_figure(cost.outcome.slowest_s or None),
+        "errors": lambda cost: str(len(cost.outcome.errors)),
+    }
+    _print_table_header("row", *(f"{store} busy ms" for store in costs), "time ratio", *pairs)
+    for name in costs["Trilith"]:
+        ours, other = (rows[name] for rows in costs.values())
+        ratio = ours.busy_ms / other.busy_ms if ours.busy_ms and other.busy_ms else None
+        times = map(_format_figure, (ours.busy_ms, other.busy_ms, ratio))
+        _print_table_row(name, *times, *(f"{show(ours)}; {show(other)}" for show in pairs.values()))
 
 
 @click.command()
@@ -911,6 +1019,7 @@ def _save_json_report(report: object, file: Path | None) -> None:
 COMMANDS: tuple[click.Command, ...] = (
     bench,
     compare_with_minio,
+    measure_hard_drives,
     scaling,
     measure_disks,
     measure_repair_time,

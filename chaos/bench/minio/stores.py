@@ -28,6 +28,8 @@ from cluster.process import read_pid
 
 BUCKET, CODED_BUCKET = "load", "coded"
 
+TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
+
 ROLES = {"API": ("api",), "members": ("meta",), "chunk daemons": ("chunk",), "others": ("steward", "supervisor")}
 """The kinds of Trilith processes for which CPU time is reported, each with the name prefixes of its pid files."""
 
@@ -73,8 +75,8 @@ def running_stores_on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]
         processes = []
         for host in HOSTS:
             with in_host_namespace(host):
-                processes.append(stop.enter_context(_running_server_process(folder, minios[host], drives)))
-        cluster.wait_until(lambda: all(_is_server_ready(folder, minio, processes) for minio in minios.values()))
+                processes.append(stop.enter_context(running_server_process(folder, minios[host], drives)))
+        cluster.wait_until(lambda: all(is_server_ready(folder, minio, processes) for minio in minios.values()))
         yield _make_trilith_store(access, [*hosts.values()]), _make_minio_store(minios[first], processes)
 
 
@@ -86,8 +88,8 @@ def running_stores_on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]
     """
     with LocalCluster.with_default_api_count(folder / "cluster") as cluster:
         minio = replace(cluster.access(), endpoint=f"http://127.0.0.1:{free_loopback_ports(1)[0]}")
-        with _running_server_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
-            cluster.wait_until(lambda: _is_server_ready(folder, minio, [process]))
+        with running_server_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
+            cluster.wait_until(lambda: is_server_ready(folder, minio, [process]))
             yield _make_trilith_store(cluster.access(), [cluster]), _make_minio_store(minio, [process])
 
 
@@ -99,10 +101,10 @@ def running_stores_on_folders(count: int, folder: Path) -> Iterator[tuple[Store,
     """
     with running_trilith_server(folder, count) as (trilith, cluster):
         minio = replace(trilith.access, endpoint=f"http://127.0.0.1:{free_loopback_ports(1)[0]}")
-        with _running_server_process(
+        with running_server_process(
             folder, minio, [f"{folder}/minio-{number}" for number in range(1, count + 1)]
         ) as process:
-            cluster.wait_until(lambda: _is_server_ready(folder, minio, [process]))
+            cluster.wait_until(lambda: is_server_ready(folder, minio, [process]))
             yield trilith, _make_minio_store(minio, [process])
 
 
@@ -113,8 +115,8 @@ def running_trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, Lo
     access = ConnectionSettings(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
     drives = [folder / f"trilith-{number}" for number in range(1, count + 1)]
     cluster, arguments = LocalCluster(drives[0]), [f"--console-address=127.0.0.1:{console}", *map(str, drives)]
-    with _running_server_process(folder, access, arguments, (sys.executable, "-P", "-m", "api.cli.main")) as server:
-        cluster.wait_until(lambda: _is_server_ready(folder, access, [server]))
+    with running_server_process(folder, access, arguments, TRILITH) as server:
+        cluster.wait_until(lambda: is_server_ready(folder, access, [server]))
         yield _make_trilith_store(access, [cluster]), cluster
 
 
@@ -142,9 +144,10 @@ def _make_minio_store(access: ConnectionSettings, processes: Sequence[subprocess
 
 
 @contextmanager
-def _running_server_process(
+def running_server_process(
     folder: Path, access: ConnectionSettings, arguments: Sequence[str], program: Sequence[str] = ("minio",)
 ) -> Iterator[subprocess.Popen[bytes]]:
+    """Run `PROGRAM server` at the address and with the root key of `access`. Its log goes into `folder`."""
     environ = {
         "PATH": os.environ["PATH"],
         "HOME": str(folder),
@@ -166,7 +169,8 @@ def _running_server_process(
             process.terminate()
 
 
-def _is_server_ready(folder: Path, minio: ConnectionSettings, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
+def is_server_ready(folder: Path, minio: ConnectionSettings, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
+    """Return whether a server reports that it is healthy. Raises Unavailable if one of `processes` has exited."""
     if any(process.poll() is not None for process in processes):
         raise Unavailable("BenchmarkFailed", f"a server did not start: {(folder / 'servers.log').read_text()[-1000:]}")
     opener = build_opener(ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=minio.ca_file)))
