@@ -10,8 +10,6 @@ from chaos.load.history import ABSENT, Operation
 from chaos.load.load import ClientLoad
 from chaos.load.read_back import find_lost_writes
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 ACCESS = ConnectionSettings("http://127.0.0.1:1", "a", "s")
 MARKER = Response(405, {"x-delete-marker": "true"})
 
@@ -55,7 +53,7 @@ def bucket(monkeypatch):
     return made
 
 
-async def test_nothing_is_lost_if_each_version_is_read_after_retries(bucket):
+async def test_nothing_is_lost_if_each_version_is_read_after_retries(bucket, autojump_clock):
     bucket.responses["old"][:0] = [None, Response(503)]
     assert await bucket.lost() == {}
 
@@ -72,7 +70,7 @@ async def test_nothing_is_lost_if_each_version_is_read_after_retries(bucket):
         ("marker", Response(404), "GET of its version returns 404"),
     ],
 )
-async def test_a_write_is_lost_unless_its_version_shows_it(bucket, version, response, reason):
+async def test_a_write_is_lost_unless_its_version_shows_it(bucket, autojump_clock, version, response, reason):
     bucket.responses[version] = [response]
     assert await bucket.lost() == {version: f"{reason} (version {version})" if response else reason}
 
