@@ -35,6 +35,9 @@ _INODES_MIN = 1000
 _SYNC_FILE_RANGE_WRITE = 2  # constant from linux/fs.h
 _RWF_NOWAIT = 8
 _OPENAT2, _AT_FDCWD, _RESOLVE_CACHED = 437, -100, 0x20  # from linux/openat2.h; glibc has no wrapper for openat2
+_READ_AHEAD_BYTES = MIB // 4  # Linux ignores the part of a request that exceeds one transfer of the drive
+_IOV_MAX = 1024  # the most buffers that one pwritev(2) accepts
+_KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 _PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE from linux/falloc.h
 
 type Bytes = bytes | memoryview
@@ -213,6 +216,11 @@ class Disk:
         flags = fcntl.fcntl(fd, fcntl.F_GETFL) & ~os.O_DIRECT
         fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT if bypass else flags)
 
+    def reserve_extent(self, fd: int, length: int) -> None:
+        """Allocate the first `length` bytes of a file together, without changing its size. Does nothing if the file
+        system lacks support."""
+        allocate(fd, 0, length, _KEEP_SIZE)
+
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
         """Start writing a range to the disk with sync_file_range(2). This is only a hint, and never fails.
 
@@ -224,7 +232,8 @@ class Disk:
 
     def read_ahead(self, fd: int, offset: int, length: int) -> None:
         """Start reading a range into the page cache."""
-        os.posix_fadvise(fd, offset, length, os.POSIX_FADV_WILLNEED)
+        for start in range(offset, offset + length, _READ_AHEAD_BYTES):
+            os.posix_fadvise(fd, start, min(_READ_AHEAD_BYTES, offset + length - start), os.POSIX_FADV_WILLNEED)
 
     def drop_cache(self, fd: int) -> None:
         """Drop a file's clean pages from the page cache, so that the next read reaches the disk."""
@@ -246,7 +255,7 @@ def write_all(disk: Disk, fd: int, data: Bytes | list[Bytes], offset: int) -> No
     """Write a buffer, or a list of consecutive buffers, completely. Continues after short writes."""
     views = [memoryview(buffer) for buffer in (data if isinstance(data, list) else [data]) if buffer]
     while views:
-        written = disk.write(fd, views, offset)
+        written = disk.write(fd, views[:_IOV_MAX], offset)
         if written <= 0:
             raise OSError(f"write of {sum(map(len, views))} bytes at offset {offset} wrote nothing")
         offset += written

@@ -25,6 +25,7 @@ FAULTS_PER_S_MIN = 5
 _SYNCS = 64
 _SLOW_SYNC_S = 0.01  # syncs faster than this do not read the kernel's CPU time counters, which would slow them down
 _RECENT_S = 300.0
+_HDD_SYNC_S_MIN = 0.006  # a platter needs 8 ms for one turn at 7,200 rpm
 
 
 class ResourcePressure(msgspec.Struct, frozen=True, array_like=True):
@@ -96,6 +97,11 @@ class SyncTimes:
             return TypicalSyncTimes()
         total, processor, drive = map(sorted, zip(*recent, strict=True))
         return TypicalSyncTimes(total[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
+
+    @property
+    def suggests_hard_drive(self) -> bool:
+        """Whether recent syncs took as long as on a hard drive. This detects hard drives below a pool or a share."""
+        return self.typical_durations().drive_s >= _HDD_SYNC_S_MIN
 
     def time_sync(self, sync: Callable[[], None], shares: int = 1) -> None:
         """Call `sync` and record its duration. `shares` is the number of individual syncs that this call replaces."""

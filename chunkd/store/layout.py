@@ -50,6 +50,9 @@ PACKS_FORMAT = 2
 """The layout version of a disk with packs. It is written before the first pack, so that releases without pack support
 refuse the disk."""
 
+LARGE_RECORDS_FORMAT = 3
+"""The layout version of a disk whose packs have large records, which earlier releases would take for damage."""
+
 SPACE_MAX = 4095
 """The largest allowed space number. Each space (chunk namespace) has 256 folders."""
 
@@ -206,11 +209,16 @@ def _require_format(layout: Layout) -> FolderFormat:
         raise OSError(errno.ENODEV, error.message) from error
 
 
+def upgrade_format(disk: Disk, layout: Layout, version: int) -> None:
+    """Durably raise the version in the format file to at least `version`."""
+    found = _require_format(layout)
+    if found.format < version:
+        _replace_format(disk, layout, msgspec.structs.replace(found, format=version))
+
+
 def make_pack_folder(disk: Disk, layout: Layout) -> None:
     """Upgrade the format file to the version with packs, and create the folder for packs, both durably."""
-    found = _require_format(layout)
-    if found.format != PACKS_FORMAT:
-        _replace_format(disk, layout, msgspec.structs.replace(found, format=PACKS_FORMAT))
+    upgrade_format(disk, layout, PACKS_FORMAT)
     if not disk.exists(layout.packs):
         disk.make_new_directory(layout.packs)
     disk.sync_directory(layout.root)
@@ -258,7 +266,7 @@ def require_empty_folder(directory: Path, disk: Disk | None = None) -> None:
 
 def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node: str = "") -> None:
     """Replace the format file atomically, and sync the entire file system."""
-    version = PACKS_FORMAT if disk.exists(layout.packs) else FORMAT
+    version = max(PACKS_FORMAT, read_format(layout.root).format) if disk.exists(layout.packs) else FORMAT
     _replace_format(disk, layout, FolderFormat(format=version, cluster_id=cluster_id, disk_id=disk_id, node=node))
     disk.sync_filesystem(layout.root)
 
@@ -322,10 +330,11 @@ def read_format(directory: Path) -> FolderFormat:
         ) from None
     except UNDECODABLE as error:
         raise Refused("BadFormat", f"{directory}/format cannot be read: {error}") from error
-    if found.format not in (FORMAT, PACKS_FORMAT):
+    if not FORMAT <= found.format <= LARGE_RECORDS_FORMAT:
         raise Refused(
             "BadFormat",
-            f"{directory} has format {found.format}, but this version supports only disk formats up to {PACKS_FORMAT}",
+            f"{directory} has format {found.format}, but this version supports only disk formats up to "
+            f"{LARGE_RECORDS_FORMAT}",
         )
     return found
 

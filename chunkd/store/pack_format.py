@@ -30,10 +30,14 @@ from chunkd.protocol.chunk_format import (
 )
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Bytes
-from cluster.limits import KIB
+from cluster.limits import KIB, MIB
 
 PACKED_BYTES_MAX = 256 * KIB
-"""Maximum size of a chunk that is stored in a pack. Larger chunks are stored as individual files."""
+"""The size up to which every drive stores a chunk in a pack. The record of a larger chunk is a **large record**."""
+
+HDD_PACKED_BYTES_MAX = 2 * MIB
+"""The size up to which a hard drive stores a chunk in a pack. Creating a file there takes several times as long as
+writing this many bytes."""
 
 PAGE_BYTES = 4096
 """Each batch of records is padded to a multiple of this size, so a torn write cannot damage an earlier batch."""
@@ -145,7 +149,7 @@ def decode_record_header(pack: PackId, offset: int, data: Bytes) -> tuple[Record
     _, space, chunk_id, length, batch = _HEAD.unpack_from(data)
     record = Record(pack.number, offset, length, (space, chunk_id))
     is_valid = (
-        0 < length <= PACKED_BYTES_MAX and encode_record_header(pack, record, batch) == data[:RECORD_HEADER_BYTES]
+        0 < length <= HDD_PACKED_BYTES_MAX and encode_record_header(pack, record, batch) == data[:RECORD_HEADER_BYTES]
     )
     return (record, batch) if is_valid else None
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from chunkd.store import pack_format
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import MARKER, PACKED_BYTES_MAX, PAGE_BYTES, PackId, PackLogEntry, Record
+from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, MARKER, PAGE_BYTES, PackId, PackLogEntry, Record
 from cluster.disk import Disk
 from cluster.limits import MIB
 
@@ -144,10 +144,12 @@ def _read_from_offset(disk: Disk, path: Path, start: int) -> bytes | None:
 def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
     """Scan a pack, and yield (record, batch offset, whether the content is valid) for each record whose header is valid
     or correctable."""
-    start = 0
+    start, window = 0, b""
     while start < size:
-        length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX)
-        window, done = bytes(file.read(start, min(size - start, length))), 0
+        length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(HDD_PACKED_BYTES_MAX)
+        if (unread := min(size - start, length) - len(window)) > 0:
+            window += file.read(start + len(window), unread)
+        done = 0
         while done < SCAN_BYTES and (head := _next_record_header(pack, window, start, done)):
             record = head[0]
             yield (
@@ -155,7 +157,8 @@ def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record
                 pack_format.verified_record_content(record, memoryview(window)[record.offset - start :]) is not None,
             )
             done = record.end - start
-        start += max(done, SCAN_BYTES)
+        step = max(done, SCAN_BYTES)
+        start, window = start + step, window[step:]
 
 
 def _next_record_header(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:

@@ -4,6 +4,7 @@ Rules:
 * A record enters the table only after its pack is synced, and for a new pack also the folder.
 * A failed write or sync fails the entire batch and closes the pack. Neither is retried.
 * A process appends only to packs that it has created.
+* The disk's format file announces large records before the first one is written.
 """
 
 import os
@@ -11,10 +12,11 @@ import threading
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from chunkd.store.layout import make_pack_folder
+from chunkd.store.layout import LARGE_RECORDS_FORMAT, make_pack_folder, upgrade_format
 from chunkd.store.pack_folder import PackFolder
 from chunkd.store.pack_format import (
     ENTRY_BYTES,
+    PACKED_BYTES_MAX,
     PAGE_BYTES,
     SALT_BYTES,
     PackId,
@@ -36,15 +38,22 @@ PACK_RECORDS_MAX = 50_000
 """Maximum number of records in a pack, which bounds the memory for its index. A pack is closed before it would exceed
 this limit or `PACK_BYTES_MAX`."""
 
+_JOINED_BYTES_MAX = 2 * MIB
+
 
 class ChunkToPack(NamedTuple):
-    """A verified chunk to append to a pack. `trashed_hour` is set for a deleted chunk that compaction moves while it is
-    in the trash."""
+    """A verified chunk to append to a pack. Its bytes are `data` followed by `tail`. `trashed_hour` is set for a
+    deleted chunk that compaction moves while it is in the trash."""
 
     name: ChunkName
     data: memoryview
     hashes: bytes
     trashed_hour: int | None = None
+    tail: bytes | memoryview = b""
+
+    @property
+    def length(self) -> int:
+        return len(self.data) + len(self.tail)
 
 
 class _Batch:
@@ -69,6 +78,7 @@ class PackWriter:
         self._fd = -1
         self._inode = 0
         self._entries = bytearray()
+        self._allows_large_records = False
 
     def append(self, chunks: Sequence[ChunkToPack]) -> None:
         """Append chunks to the open pack durably, and add them to the in-memory pack table. Raises Unavailable if the
@@ -124,17 +134,22 @@ class PackWriter:
             "a write to a pack must start on a page boundary, so that it cannot damage acknowledged records"
         )
         for chunk in chunks:
-            records.append(record := Record(pack.id.number, end, len(chunk.data), chunk.name))
-            parts += encode_record_header(pack.id, record, pack.size) + chunk.hashes, chunk.data
+            records.append(record := Record(pack.id.number, end, chunk.length, chunk.name))
+            parts += encode_record_header(pack.id, record, pack.size) + chunk.hashes, chunk.data, chunk.tail
             end = record.end
-        data = b"".join([*parts, bytes(-end % PAGE_BYTES)])
+            if record.length > PACKED_BYTES_MAX and not self._allows_large_records:
+                upgrade_format(self._disk, self._folder.layout, LARGE_RECORDS_FORMAT)
+                self._allows_large_records = True
+        parts.append(padding := bytes(-end % PAGE_BYTES))
+        # A large batch is not joined, because the copy would double its memory.
+        data = b"".join(parts) if end - pack.size <= _JOINED_BYTES_MAX else parts
         with self._folder.capacity.tracking_size_change(self._folder.layout.pack_path(pack.id)):
             write_all(self._disk, self._fd, data, pack.size)
         self._disk.fdatasync(self._fd)
         self._entries += b"".join(map(encode_entry, records))
         with self._table.guard:
             pack.record_bytes += end - pack.size
-            pack.size += len(data)
+            pack.size = end + len(padding)
             for chunk, record in zip(chunks, records, strict=True):
                 if chunk.trashed_hour is None:
                     self._table.add_record(record)
@@ -147,7 +162,7 @@ class PackWriter:
         pack, layout = self.open_pack, self._folder.layout
         if (
             pack is not None
-            and pack.size + sum(record_bytes(len(chunk.data)) for chunk in chunks) <= PACK_BYTES_MAX
+            and pack.size + sum(record_bytes(chunk.length) for chunk in chunks) <= PACK_BYTES_MAX
             and len(self._entries) // ENTRY_BYTES + len(chunks) <= PACK_RECORDS_MAX
             and self._is_pack_file_unchanged(pack)
         ):

@@ -3,7 +3,7 @@
 Rules:
 * Until the table is loaded, no chunk is reported as missing. Calls that need the entire table wait for a short time,
   and then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start.
-* A reader reads an entire record, and then checks that the table still has it. So compaction never waits for readers.
+* After each read, a reader checks that the table still has the record. So compaction never waits for readers.
 * A corrupt record stays where it is until its chunk is stored again or deleted. For a packed chunk, that is what
   quarantine means.
 
@@ -14,14 +14,18 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
+from chunkd.protocol.chunk_format import chunk_mismatch_reason
 from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
-from chunkd.store.layout import PACKS_FORMAT, read_format
+from chunkd.store.layout import LARGE_RECORDS_FORMAT, PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
 from chunkd.store.pack_format import (
+    HDD_PACKED_BYTES_MAX,
     PACKED_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     PackId,
     PackLogEntryKind,
     Record,
@@ -31,14 +35,17 @@ from chunkd.store.pack_format import (
 from chunkd.store.pack_loader import PackLoader
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import ChunkToPack, PackWriter
-from chunkd.store.reader import PackedChunk
+from chunkd.store.reader import LargePackedChunk, PackedChunk
 from chunkd.store.saved_table import SavedPackTable, save_pack_table
 from chunkd.store.seen_revisions import ChunkName
-from cluster.errors import Corrupt, Unavailable
+from cluster.errors import Corrupt, Refused, Unavailable
 
 PACKS_LEVEL = 4
 """The feature level from which daemons write packs. Below this level, an operator can still downgrade to a release
 without packs."""
+
+LARGE_RECORDS_LEVEL = 7
+"""The feature level from which daemons on hard drives write large records."""
 
 LOADING_WAIT_S = 5.0
 """For this long after startup, calls wait for the pack table to load. A longer wait would occupy all threads."""
@@ -54,13 +61,18 @@ class Packs:
     `is_enabled` says whether new small chunks are written to packs.
     """
 
-    def __init__(self, folder: PackFolder, on_lost: Callable[[ChunkName], None]) -> None:
+    def __init__(
+        self, folder: PackFolder, on_lost: Callable[[ChunkName], None], is_on_hard_drive: Callable[[], bool]
+    ) -> None:
         """List the packs, and read the summary of the saved pack table. Raises OSError."""
         self.folder = folder
         self.table = folder.table
         self._disk = folder.disk
         self._layout = folder.layout
-        self.is_enabled = read_format(self._layout.root).format == PACKS_FORMAT
+        self._is_on_hard_drive = is_on_hard_drive
+        version = read_format(self._layout.root).format
+        self.is_enabled = version >= PACKS_FORMAT
+        self._are_large_records_enabled = version >= LARGE_RECORDS_FORMAT
         saved = SavedPackTable(self._disk, self._layout)
         self.table.packs = {pack.id.number: pack for pack in saved.summary.packs}
         self.table.unlogged = {pack.id.number for pack in saved.summary.packs if pack.unlogged}
@@ -101,17 +113,28 @@ class Packs:
     def record_feature_level(self, level: int) -> None:
         """Record that the cluster has at least this feature level, and enable packs if the level allows them."""
         self.is_enabled |= level >= PACKS_LEVEL
+        self._are_large_records_enabled |= level >= LARGE_RECORDS_LEVEL
 
-    def should_pack_chunk(self, length: int) -> bool:
-        """Return whether a new chunk of this length is stored in a pack."""
-        return self.is_enabled and length <= PACKED_BYTES_MAX
+    def should_pack_chunk(self, name: ChunkName, length: int, *, is_in_memory: bool = True) -> bool:
+        """Return whether a put stores this chunk in a pack.
+
+        A large chunk that arrives in pieces gets a file, because collecting it would take memory. A chunk that has a
+        record always goes to a pack, because only a new record replaces a corrupt one.
+        """
+        if length <= PACKED_BYTES_MAX:
+            return self.is_enabled
+        if length > HDD_PACKED_BYTES_MAX or not self._are_large_records_enabled:
+            return False
+        return (is_in_memory and self._is_on_hard_drive()) or self.table.find(name) is not None
 
     # ---- reading
 
     def open_nowait(self, name: ChunkName) -> PackedChunk | None:
-        """Return a packed chunk if it is in the page cache, and otherwise None. Opening the pack does not block,
+        """Return a small packed chunk if it is in the page cache, and otherwise None. Opening the pack does not block,
         because `run_maintenance` keeps the packs' names in the kernel's cache."""
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
+            return None
+        if record.length > PACKED_BYTES_MAX:
             return None
         data = memoryview(bytearray(record.size))
         with (
@@ -132,13 +155,23 @@ class Packs:
                     return PackedChunk(pack, record, data)
         return None
 
-    def open(self, name: ChunkName) -> PackedChunk | None:
-        """Read a packed chunk, even if it is quarantined. Return None if it is not in a pack.
+    def open(self, name: ChunkName) -> PackedChunk | LargePackedChunk | None:
+        """Open a packed chunk, even if it is quarantined. Return None if it is not in a pack.
 
         Raises Corrupt (BadHeader) and Unavailable (Loading, Overloaded).
         """
-        found = self._read_record(name, direct=False)
+        if (record := self.table.find(name)) and record.length > PACKED_BYTES_MAX:
+            content_at = record.size - record.length
+            found = self._read_record(name, RECORD_HEADER_BYTES, content_at, reads_ahead=True)
+            if found and chunk_mismatch_reason(name[1], record.length, hashes := bytes(found[2])) is None:
+                return LargePackedChunk(name[1], record.length, hashes, partial(self._read_content, name, content_at))
+        found = self._read_record(name)
         return None if found is None else PackedChunk(*found)
+
+    def _read_content(self, name: ChunkName, content_at: int, start: int, stop: int) -> memoryview:
+        if (found := self._read_record(name, content_at + start, content_at + stop)) is None:
+            raise Refused("NoSuchChunk", f"chunk {name[1].hex()} was deleted while it was being read")
+        return found[2]
 
     def verify(self, name: ChunkName, *, repair: bool = False) -> Verdict:
         """Verify a chunk's record, bypassing the page cache, and return `good`, `bad` or `missing`.
@@ -176,21 +209,33 @@ class Packs:
                 self.folder.health.errors += 1
             return True
 
-    def _read_record(self, name: ChunkName, *, direct: bool) -> tuple[PackId, Record, memoryview] | None:
+    def _read_record(
+        self,
+        name: ChunkName,
+        start: int = 0,
+        stop: int | None = None,
+        *,
+        direct: bool = False,
+        reads_ahead: bool = False,
+    ) -> tuple[PackId, Record, memoryview] | None:
+        """Read the bytes [start, stop) of a chunk's record, by default all of them. With `reads_ahead`, the same seek
+        brings the rest of the record into the page cache."""
         self.require_pack_table_loaded()
         while True:
             with self.table.guard:
                 if (record := self.table.find(name)) is None:
                     return None
                 pack = self._pack_id(record)
-            data = memoryview(b"")
+            data, length = memoryview(b""), (stop or record.size) - start
             try:
                 with PackFile(self._disk, self._layout.pack_path(pack), direct=direct) as file:
-                    data = file.read(record.offset, record.size)
+                    if reads_ahead:
+                        self._disk.read_ahead(file.fd, record.offset, record.size)
+                    data = file.read(record.offset + start, length)
             except OSError as error:
                 if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
-            if len(data) < record.size:
+            if len(data) < length:
                 self.loader.refresh_if_packs_changed([record.pack])
             if self.table.has_record(record):
                 return pack, record, data

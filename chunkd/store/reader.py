@@ -5,6 +5,7 @@ against the hash list. A damaged header is recomputed from the data, if that dat
 """
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 
-type OpenChunk = FileChunk | PackedChunk
+type OpenChunk = FileChunk | PackedChunk | LargePackedChunk
 
 
 class FileChunk:
@@ -134,11 +135,7 @@ class PackedChunk:
 
     def read_into(self, view: memoryview, offset: int) -> None:
         if not self.read_nowait(view, offset):
-            raise Corrupt(
-                "ChunkShort",
-                f"the pack file of chunk {self.name.hex()} is truncated: it ends after {len(self.data)} bytes of the "
-                "chunk",
-            )
+            raise _truncated_pack_error(self.name, len(self.data))
 
     def read_nowait(self, view: memoryview, offset: int) -> bool:
         if offset + len(view) > len(self.data):
@@ -151,6 +148,31 @@ class PackedChunk:
 
     def close(self) -> None:
         """Do nothing, because the pack file was closed after the chunk was read."""
+
+
+class LargePackedChunk:
+    """A packed chunk that is read piece by piece, so that a slow reader does not keep all of it in memory. Its hash
+    list matches its id. It has the methods of `FileChunk`."""
+
+    def __init__(self, name: bytes, length: int, hashes: bytes, read: Callable[[int, int], memoryview]) -> None:
+        """`read` returns the bytes [start, stop) of the chunk, from the pack that has its record at that time."""
+        self.name, self.length, self.hashes = name, length, hashes
+        self._read = read
+
+    def read_into(self, view: memoryview, offset: int) -> None:
+        if len(data := self._read(offset, offset + len(view))) < len(view):
+            raise _truncated_pack_error(self.name, offset + len(data))
+        view[:] = data
+
+    def read_nowait(self, _view: memoryview, _offset: int) -> bool:
+        """Return False, because each read opens the pack."""
+        return False
+
+    def read_ahead(self, offset: int, length: int) -> None:
+        """Do nothing, because the entire record was requested when the chunk was opened."""
+
+    def close(self) -> None:
+        """Do nothing, because no file stays open between reads."""
 
 
 def verify_replica(
@@ -217,6 +239,12 @@ def _verify_blocks(chunk: FileChunk, file_bytes: int) -> None:
         wrong = first_corrupt_block(view, chunk.hashes, offset // BLOCK_BYTES)
         if wrong is not None:
             raise Corrupt("ChunkCorrupt", f"block {wrong} of chunk {chunk.name.hex()} does not match its hash")
+
+
+def _truncated_pack_error(name: bytes, length: int) -> Corrupt:
+    return Corrupt(
+        "ChunkShort", f"the pack file of chunk {name.hex()} is truncated: it ends after {length} bytes of the chunk"
+    )
 
 
 def _read_failed_error(name: bytes, offset: int, error: OSError) -> Corrupt:

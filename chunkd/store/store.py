@@ -51,7 +51,7 @@ from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, Unverifie
 from cluster.disk import DISK_FULL_ERRNOS, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
-from cluster.limits import CHUNK_BYTES, Limits, Timings
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.twin_files import duplicate_file_paths
@@ -103,7 +103,7 @@ class Store:
         self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
         self.cached_folder = folder_for_cached_reads(directory)
-        self._is_solid_state = is_on_spinning_drive(directory) is False
+        self._spins = is_on_spinning_drive(directory)
         self._format = WatchedFiles()
         self._limits = limits
         self._is_deletion_suspended: Callable[[], bool] = lambda: has_no_erase_marker(directory, cluster_id)
@@ -158,9 +158,12 @@ class Store:
         self._try_repair_layout()
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
-        self.packs = Packs(folder, self.record_missing_chunk)
+        self.packs = Packs(folder, self.record_missing_chunk, self._is_on_hard_drive)
         self.compaction = Compaction(self.packs, timings.compacted_pack_s)
         self._loading.start()
+
+    def _is_on_hard_drive(self) -> bool:
+        return self.syncs.suggests_hard_drive if self._spins is None else self._spins
 
     def _empty_temp_folder(self) -> None:
         try:
@@ -258,7 +261,7 @@ class Store:
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
-        if not self.packs.should_pack_chunk(length):
+        if not self.packs.should_pack_chunk(name, length, is_in_memory=False):
             return self._begin_file(name, length, hashes, seen)
         check_header(name, length, hashes)
         self.health.check_writable()
@@ -274,7 +277,9 @@ class Store:
         try:
             self._ensure_space_folders(name[0])
             path = self._layout.temp / f"{next(self._numbers)}-{os.getpid()}"
-            return FileWriter(self._disk, self.health, path, name, length, hashes)
+            return FileWriter(
+                self._disk, self.health, path, name, length, hashes, preallocates=self._is_on_hard_drive()
+            )
         except BaseException:
             self._release_bytes(length)
             raise
@@ -295,8 +300,8 @@ class Store:
             for index, chunk in enumerate(chunks):
                 length = len(chunk.data) + len(chunk.tail)
                 try:
-                    if not chunk.tail and self.packs.should_pack_chunk(length):
-                        packed[index] = _verify_chunk_for_pack(chunk.name, chunk.data, chunk.hashes)
+                    if self.packs.should_pack_chunk(chunk.name, length):
+                        packed[index] = _verify_chunk_for_pack(chunk)
                     elif (writer := self._begin_file(chunk.name, length, chunk.hashes, seen)) is not None:
                         writers.append(writer)
                         writer.write_entire_chunk(chunk)
@@ -315,7 +320,7 @@ class Store:
         by_name = {chunk.name: chunk for chunk in chunks}
         with self._locks.hold(*by_name):
             if new := [chunk for name, chunk in by_name.items() if not self._has_valid_replica(name, seen)]:
-                length = sum(len(chunk.data) for chunk in new)
+                length = sum(chunk.length for chunk in new)
                 self._reserve_bytes(length)
                 try:
                     for space in {chunk.name[0] for chunk in new}:
@@ -664,7 +669,9 @@ class Store:
         Raises Unavailable if the replica cannot be moved to the quarantine, or the pack table is still loading.
         """
         with self._locks.hold(name):
-            if (verdict := self.packs.verify(name, repair=True)) != "missing":
+            verdict = self.packs.verify(name, repair=True)
+            # A chunk has both a record and a file if it was put again while the pack table was loading.
+            if verdict == "bad" or (verdict == "good" and not self._files.may_have_chunk_file(name)):
                 return verdict
             try:
                 wrong = verify_replica(
@@ -676,7 +683,7 @@ class Store:
                     use_cache=use_cache,
                 )
             except FileNotFoundError:
-                return "bad" if name in self._quarantined else "missing"
+                return "bad" if name in self._quarantined and verdict == "missing" else verdict
             except OSError as error:
                 if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
@@ -821,7 +828,7 @@ class Store:
         with suppress(OSError):  # `check_mount` detects and reports these errors
             check_file_system_writable(self._layout.format)
         try:
-            check_drive_readable(duplicate_file_paths(self._layout.format) if self._is_solid_state else ())
+            check_drive_readable(duplicate_file_paths(self._layout.format) if self._spins is False else ())
         except OSError as error:
             self.health.classify_error(error, f"reading {self._layout.root}")
 
@@ -861,9 +868,12 @@ def _finish_puts_with_shared_sync[T](
             errors[index] = error
 
 
-def _verify_chunk_for_pack(name: ChunkName, data: memoryview, hashes: bytes) -> ChunkToPack:
+def _verify_chunk_for_pack(chunk: UnverifiedChunk) -> ChunkToPack:
     """Verify a chunk's bytes and hash list, and return it ready for a pack. Raises Refused (ChunkMismatch) if they do
     not match its id."""
-    check_header(name, len(data), hashes)
+    name, data, hashes, _, tail = chunk
+    check_header(name, len(data) + len(tail), hashes)
     check_blocks(name, data, hashes)
-    return ChunkToPack(name, data, hashes)
+    if tail:
+        check_blocks(name, memoryview(tail), hashes, len(data) // BLOCK_BYTES)
+    return ChunkToPack(name, data, hashes, tail=tail)

@@ -66,8 +66,22 @@ class FileWriter:
     """Writes one put to a temporary file. End it with `Store.finish_put` or `discard`; both may be called in any
     state."""
 
-    def __init__(self, disk: Disk, health: DiskHealth, path: Path, name: ChunkName, length: int, hashes: bytes) -> None:
-        """Create the temporary file. Raises Unavailable (DiskFull, DiskFailed, ...) if that fails."""
+    def __init__(
+        self,
+        disk: Disk,
+        health: DiskHealth,
+        path: Path,
+        name: ChunkName,
+        length: int,
+        hashes: bytes,
+        *,
+        preallocates: bool,
+    ) -> None:
+        """Create the temporary file. Raises Unavailable (DiskFull, DiskFailed, ...) if that fails.
+
+        With `preallocates`, the file gets one extent, although its pieces are written between those of other files.
+        """
+        self._preallocates = preallocates
         self._disk = disk
         self._health = health
         self.path = path
@@ -94,6 +108,8 @@ class FileWriter:
         assert end == self.length or (end < self.length and len(data) % BLOCK_BYTES == 0)
         check_blocks(self.name, data, self._hashes, first_block)
         try:
+            if self._written == 0 and self._preallocates:
+                self._disk.reserve_extent(self._fd, DATA_OFFSET + self.length)
             if self.cached or not self._write_direct(data):
                 self._write_through_page_cache(data)
         except OSError as error:

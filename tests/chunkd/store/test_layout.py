@@ -52,7 +52,7 @@ def test_an_interrupted_prepare_is_completed(tmp_path: Path) -> None:
     [
         (CLUSTER, "1" * 32, None, "WrongDisk"),
         ("another", DISK, None, "WrongDisk"),
-        (CLUSTER, DISK, b'{"format":3,"cluster_id":"c","disk_id":"d"}\n', "BadFormat"),
+        (CLUSTER, DISK, b'{"format":4,"cluster_id":"c","disk_id":"d"}\n', "BadFormat"),
         (CLUSTER, DISK, b"not json", "BadFormat"),
         (CLUSTER, DISK, b"", "BadFormat"),
     ],

@@ -10,13 +10,15 @@ from random import Random
 import pytest
 
 from chunkd.store import compaction, pack_writer, packs
-from chunkd.store.layout import PACKS_FORMAT, read_format
+from chunkd.store.layout import LARGE_RECORDS_FORMAT, PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import KIB
 from tests.chunkd.chunk_files import as_chunk, compact, read, set_revision
 from tests.chunkd.daemon import open_disk
 from tests.chunkd.modelled_disk import ModelledDisk, UnsyncedDisk
+
+SMALL_RECORD_BYTES = 10_000
 
 
 @pytest.fixture(autouse=True)
@@ -26,6 +28,10 @@ def _small_limits(monkeypatch):
     monkeypatch.setattr(compaction, "SMALL_BYTES", 24 * KIB)
     monkeypatch.setattr(compaction, "SMALL_PACKS_MAX", 1)
     monkeypatch.setattr(packs, "SAVE_CHANGES_MIN", 1)
+    monkeypatch.setattr(pack_writer, "_JOINED_BYTES_MAX", 2 * SMALL_RECORD_BYTES)
+    monkeypatch.setattr(pack_writer, "PACKED_BYTES_MAX", SMALL_RECORD_BYTES)
+    monkeypatch.setattr(packs, "PACKED_BYTES_MAX", SMALL_RECORD_BYTES)
+    monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: True)
 
 
 class Run:
@@ -99,6 +105,7 @@ class Run:
 
     def start(self):
         self.store = open_disk(self.root, self.disk, packs=True, wall=lambda: self.now)
+        self.store.packs.record_feature_level(packs.LARGE_RECORDS_LEVEL)
         set_revision(self.store, 1)
         listed = self.listed(self.store)
         assert listed >= self.stored
@@ -117,8 +124,10 @@ class Run:
 
     def check_crash(self, files, stored):
         self.write_state(files, "crashed")
-        if any(path.suffix == ".pack" for path in files):
-            assert read_format(self.root / "crashed").format == PACKS_FORMAT
+        large_ids = [name[1] for name, chunk in self.chunks.items() if len(chunk.data) > SMALL_RECORD_BYTES]
+        for pack in (content for path, content in files.items() if path.suffix == ".pack"):
+            needed = LARGE_RECORDS_FORMAT if any(one in pack for one in large_ids) else PACKS_FORMAT
+            assert read_format(self.root / "crashed").format >= needed
         with closing(open_disk(self.root, UnsyncedDisk(), name="crashed", wall=lambda: self.now + 1e7)) as store:
             assert self.listed(store) >= stored
             compact(store)

@@ -10,13 +10,15 @@ from random import Random
 
 import pytest
 
+from chunkd.adopt import adopt
 from chunkd.store import compaction, pack_reader, pack_writer, packs, saved_table
 from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.layout import read_format
-from chunkd.store.pack_format import PACKED_BYTES_MAX, PAGE_BYTES
+from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, PACKED_BYTES_MAX, PAGE_BYTES
 from chunkd.store.scrub import Scrub
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, KIB, MIB, Limits, Timings
+from cluster.waits import TypicalSyncTimes
 from tests.chunkd.chunk_files import as_chunk, compact, file_of, flip, put, read, set_revision
 from tests.chunkd.daemon import open_disk
 from tests.chunkd.modelled_disk import ModelledDisk, UnsyncedDisk
@@ -533,3 +535,83 @@ def test_puts_while_the_table_is_saved_are_found(packed, monkeypatch):
     monkeypatch.setattr(saved_table, "_encode_table", encode_beside_puts)
     store.run_maintenance()
     assert packed.start().count == 11
+
+
+# ---- large records
+
+
+@pytest.fixture
+def start_on(packed, monkeypatch):
+    def start(*, spins, level=7):
+        monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: spins)
+        packed.start(timings=NO_TRASH).packs.record_feature_level(level)
+        return packed.store
+
+    return start
+
+
+@pytest.mark.parametrize(("spins", "level", "version"), [(True, 7, 3), (True, 6, 2), (False, 7, 2), (None, 7, 2)])
+def test_only_a_hard_drive_packs_photos_and_only_from_level_7(packed, start_on, tmp_path, spins, level, version):
+    store = start_on(spins=spins, level=level)
+    small, photos = packed.fill(1), packed.fill(2, HDD_PACKED_BYTES_MAX, batch=2)
+    video = packed.fill(1, HDD_PACKED_BYTES_MAX + 1)
+    files = [name for name in photos + video if file_of(tmp_path, name).exists()]
+    assert files == (video if version == 3 else photos + video)
+    store.close()
+    packed.files("*.index")[0].unlink()
+    store = start_on(spins=False)
+    packed.check(small + photos + video)
+    store.close()
+    adopt(tmp_path / "disk", "ab" * 16)
+    assert read_format(tmp_path / "disk").format == version
+
+
+def test_a_pool_of_hard_drives_is_recognized_by_its_syncs(packed, start_on, tmp_path, monkeypatch):
+    store = start_on(spins=None)
+    monkeypatch.setattr(store.syncs, "typical_durations", lambda: TypicalSyncTimes(0.03, 0.0, 0.03))
+    assert not file_of(tmp_path, packed.fill(1, MIB)[0]).exists()
+
+
+def test_both_pieces_of_a_large_record_are_verified_and_stored(start_on):
+    store, chunk = start_on(spins=True), as_chunk(data := random_bytes(MIB + 16))
+    wrong, right = (chunk._replace(data=chunk.data[:MIB], tail=tail) for tail in (bytes(16), data[MIB:]))
+    assert [error and error.code for error in store.put_many([wrong, right], 1)] == ["ChunkMismatch", None]
+    assert read(store, chunk.name) == data
+
+
+def test_a_read_of_a_large_record_follows_its_compaction(packed, start_on):
+    start_on(spins=True)
+    kept, *deleted = packed.fill(3, MIB)
+    store, (old_pack,) = start_on(spins=True), packed.files()
+    chunk, piece = store.open_chunk(kept), memoryview(bytearray(BLOCK_BYTES))
+    store.delete(deleted, 100)
+    packed.compact_for_a_day()
+    assert not old_pack.exists()
+    chunk.read_into(piece, BLOCK_BYTES)
+    assert piece == packed.data[kept][BLOCK_BYTES : 2 * BLOCK_BYTES]
+
+
+def test_a_damaged_large_record_is_replaced_after_a_move_to_an_ssd(packed, start_on):
+    start_on(spins=True)
+    (name,) = packed.fill(1, MIB)
+    store = start_on(spins=False)
+    pack, content_at = store.packs.locate(name)
+    flip(pack, content_at - 1)
+    assert store.open_chunk(name).hashes == as_chunk(packed.data[name]).hashes
+    flip(pack, content_at)
+    assert store.verify_and_quarantine(name) == "bad"
+    put(store, packed.data[name])
+    assert (store.verify_and_quarantine(name), store.quarantined_chunks()) == ("good", [])
+    packed.check([name])
+
+
+def test_a_damaged_file_is_found_beside_an_intact_record(start_on, tmp_path):
+    store, chunk = start_on(spins=True), as_chunk(random_bytes(MIB))
+    streamed = store.begin_put(chunk.name, MIB, chunk.hashes, 1)
+    store.put(*chunk[:3], 1)
+    streamed.write(chunk.data)
+    store.finish_put(streamed, 1)
+    flip(file_of(tmp_path, chunk.name), MIB)
+    assert store.verify_and_quarantine(chunk.name) == "bad"
+    assert not file_of(tmp_path, chunk.name).exists()
+    assert read(store, chunk.name) == chunk.data
