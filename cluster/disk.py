@@ -4,7 +4,11 @@
 Tests substitute a subclass that fails, records calls, or loses unsynced data in a simulated power cut. All other code
 uses the functions of this module, and the linter forbids sync calls elsewhere. Methods and functions raise OSError.
 
-Source: man 2 fallocate, fdatasync, flock, openat2, preadv2, rename, sync_file_range.
+FUSE needs more than the usual calls. The kernel does not pass syncfs on to a FUSE server, and reports success for the
+fsync of a directory if the server does not implement it, as with mergerfs and bindfs. On FUSE, both are therefore
+followed by sync(2), which reaches the file systems below the server even from inside a container.
+
+Source: man 2 fallocate, fdatasync, flock, openat2, preadv2, rename, statfs, sync, sync_file_range.
 """
 
 import ctypes
@@ -19,7 +23,7 @@ from typing import IO
 
 from cluster.errors import Refused
 from cluster.limits import MIB
-from cluster.linux import fcntl, libc
+from cluster.linux import IS_LINUX, fcntl, libc
 
 DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """The errno values for a full disk and for an exceeded quota."""
@@ -39,6 +43,8 @@ _READ_AHEAD_BYTES = MIB // 4  # Linux ignores the part of a request that exceeds
 _IOV_MAX = 1024  # the most buffers that one pwritev(2) accepts
 _KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 _PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE from linux/falloc.h
+_FUSE_SUPER_MAGIC = 0x6573_5546  # from linux/magic.h
+_Statfs = ctypes.c_long * 32  # large enough for struct statfs, whose first field is the type
 
 type Bytes = bytes | memoryview
 type StrPath = str | Path
@@ -90,6 +96,13 @@ class Disk:
         """Sync a folder, so that the creation, renaming and removal of its entries are durable."""
         sync_directory(directory)
 
+    def sync_new_name(self, file: Path) -> None:
+        """Make the directory entry of a file durable that was created or renamed without replacing another file."""
+        if is_on_fuse(file):
+            sync_new_name_on_fuse(file)
+        else:
+            self.sync_directory(file.parent)
+
     def sync_filesystem(self, path: Path) -> None:
         """Sync the entire file system that contains this path, which may be a symbolic link. See syncfs(2)."""
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -99,6 +112,8 @@ class Disk:
                 raise OSError(code, os.strerror(code), str(path))
         finally:
             self.close(fd)
+        if is_on_fuse(path):
+            os.sync()
 
     def available_bytes(self, directory: Path) -> int:
         """Return the free space of the folder's file system, in bytes."""
@@ -316,6 +331,24 @@ def sync_directory(directory: Path) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
+    if is_on_fuse(directory):
+        os.sync()
+
+
+def sync_new_name_on_fuse(file: Path) -> None:
+    """Make a new directory entry on FUSE durable, without the sync of all drives that `sync_directory` needs there.
+
+    FUSE passes on the fsync of a file, which on ext4, XFS, btrfs and ZFS also commits the file's creation or rename.
+    This is not enough if the file has replaced another one, because a pool may have had that one on a different drive.
+    """
+    with file.open("rb") as opened:
+        os.fsync(opened.fileno())
+
+
+def is_on_fuse(path: Path) -> bool:
+    """Return whether the path exists and is on a FUSE file system."""
+    found = _Statfs()
+    return IS_LINUX and libc.statfs(os.fsencode(path), found) == 0 and found[0] == _FUSE_SUPER_MAGIC
 
 
 def free_bytes(directory: Path) -> int:

@@ -102,13 +102,29 @@ def serves_cached_reads_without_io(folder: Path) -> bool:
     return False
 
 
+def describe_missing_durability(folder: Path) -> str:
+    """Return why the file system of a folder, or of its nearest existing parent, cannot make writes durable. Return the
+    empty string if no such reason is known. Blocks; call it in a thread."""
+    with suppress(OSError):
+        kind = _file_system_type(next(one for one in (folder, *folder.parents) if os.path.exists(one)))
+        if kind in ("fuse.sshfs", "fuse.rclone", "fuse.s3fs", "fuse.gcsfuse", "fuse.goofys", "fuse.geesefs"):
+            return (
+                f"{folder} is on {kind}, a FUSE file system without atomic and durable renames, so a crash can lose "
+                "acknowledged writes. Use a local drive"
+            )
+    return ""
+
+
+def _file_system_type(folder: Path) -> str:
+    return _read_mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
+
+
 def is_on_local_file_system(folder: Path) -> bool:
     """Return whether a folder is on a local file system, which only one kernel can mount at a time.
 
     Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
     """
-    kind = _read_mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
-    return kind in (
+    return _file_system_type(folder) in (
         "ext2",
         "ext3",
         "ext4",

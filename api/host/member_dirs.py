@@ -12,7 +12,7 @@ from pathlib import Path
 
 from api.client.terminal import print_message
 from cluster.config import Config, MemberConfig
-from cluster.disk import Disk, sync_directory
+from cluster.disk import Disk, sync_directory, sync_file_and_drop_cache
 from cluster.errors import Refused
 from cluster.local.hosts import local_nodes_only
 from cluster.local.sections import Document, edit_config
@@ -70,6 +70,8 @@ def _move_member_folder(config: Config, node: MemberConfig, new: Path, *, hides_
         own = [path for path in old.iterdir() if path.is_file() or path.name in ("journal", "store")]
         for path in own:
             (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
+        for file in filter(Path.is_file, partial.rglob("*")):  # on FUSE, only a file's own sync reports write errors
+            sync_file_and_drop_cache(file)
         Disk().sync_filesystem(partial)
         if hides_old:  # a server refuses to start if two folders contain the same member
             old = move_folder_aside(old) or old

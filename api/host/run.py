@@ -51,6 +51,7 @@ from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_memory_
 from cluster.ports import StartupListenSocket, format_listen_address, parse_listen_address, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
 from cluster.tasks import leaf_exceptions
+from cluster.volumes import describe_missing_durability
 from cluster.work_folder import is_work_folder
 
 
@@ -124,6 +125,8 @@ def _require_startable_folder(spec: HostSpec, folder: Path) -> None:
             refuse_start_if_minio_data_unverified(config)
     if spec.is_server and (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
         require_shared_mmap(folder)
+    if (reason := describe_missing_durability(folder)) and (folder / FILE_NAME).exists():
+        print_message(f"warning: {reason}")  # a new cluster is refused, but existing data must stay accessible
 
 
 @restart_on_version_change()

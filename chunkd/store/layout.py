@@ -44,6 +44,7 @@ from cluster.twin_files import (
     outdated_file_copies,
     read_duplicated_file,
 )
+from cluster.volumes import describe_missing_durability
 
 FORMAT = 1
 PACKS_FORMAT = 2
@@ -227,8 +228,11 @@ def make_pack_folder(disk: Disk, layout: Layout) -> None:
 def format_disk(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk: Disk | None = None) -> None:
     """Format an empty folder as a disk, durably. An interrupted attempt (no format file and no chunks) is completed.
 
-    Raises Refused (DiskNotEmpty) if the folder is not empty, even if it is a disk of this cluster.
+    Raises Refused (DiskNotEmpty) if the folder is not empty, even if it is a disk of this cluster, and Refused
+    (BadFolder) if its file system cannot make writes durable.
     """
+    if reason := describe_missing_durability(directory):
+        raise Refused("BadFolder", reason)
     disk = disk or Disk()
     layout = Layout(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -175,7 +175,7 @@ class PackWriter:
             pack = self.open_pack = self._table.packs[self._last_number] = Pack(PackId(self._last_number, salt))
         self._fd = self._disk.create_new(layout.pack_path(pack.id))
         self._inode = os.fstat(self._fd).st_ino
-        self._disk.sync_directory(layout.packs)
+        self._disk.sync_new_name(layout.pack_path(pack.id))
         return pack
 
     def _is_pack_file_unchanged(self, pack: Pack) -> bool:

@@ -23,7 +23,7 @@ import stat
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing, suppress
 from itertools import compress
 from pathlib import Path
@@ -48,7 +48,7 @@ from chunkd.store.seen_revisions import ChunkName, SeenRevisions
 from chunkd.store.trash import Trash
 from chunkd.store.undelete import find_deleted_chunks
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_blocks, check_header
-from cluster.disk import DISK_FULL_ERRNOS, Disk, lock_folder
+from cluster.disk import DISK_FULL_ERRNOS, Disk, is_on_fuse, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
@@ -104,6 +104,7 @@ class Store:
         self._layout = Layout(directory)
         self.cached_folder = folder_for_cached_reads(directory)
         self._spins = is_on_spinning_drive(directory)
+        self._is_on_fuse = is_on_fuse(directory)
         self._format = WatchedFiles()
         self._limits = limits
         self._is_deletion_suspended: Callable[[], bool] = lambda: has_no_erase_marker(directory, cluster_id)
@@ -379,13 +380,12 @@ class Store:
         try:
             existed = {name for name, path in paths.items() if self._disk.exists(path)}
             with self._guard:
-                self._hidden.update(writers)
+                self._hidden.update(writers.keys() - existed)  # another put may have acknowledged an existing file
             for name, writer in writers.items():
                 with self._files.tracking_chunk_file_change(name, exists=True):
                     self.capacity.rename(writer.path, paths[name], is_new=True)
                 writer.mark_temp_file_moved()
-            for folder in dict.fromkeys(map(self._layout.folder_of, writers)):
-                self._syncs.sync(folder)
+            self._sync_names(writers)
         except OSError as error:
             for name, writer in writers.items():
                 # Safe to list before the folder's sync: the old and the new file are both synced and identical.
@@ -399,6 +399,15 @@ class Store:
         with self._guard:
             self._hidden.difference_update(writers)
 
+    def _sync_names(self, names: Iterable[ChunkName]) -> None:
+        """Make the directory entries of these chunk files durable."""
+        if self._is_on_fuse:  # if a replaced file returns after a power cut, it is a replica of the same chunk
+            for name in names:
+                self._disk.sync_new_name(self._layout.chunk_path(name))
+        else:
+            for folder in dict.fromkeys(map(self._layout.folder_of, names)):
+                self._syncs.sync(folder)
+
     def _make_chunk_visible(self, name: ChunkName) -> None:
         with self._guard:
             self._hidden.discard(name)
@@ -411,7 +420,7 @@ class Store:
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
             if wrong is None:
-                self._syncs.sync(self._layout.folder_of(name))
+                self._sync_names([name])
         except FileNotFoundError:
             return False
         except OSError as error:

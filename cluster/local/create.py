@@ -67,6 +67,7 @@ from cluster.ports import (
 )
 from cluster.process import make_parent_death_hook
 from cluster.twin_files import FORMAT_NAME, duplicate_file_paths, find_disks_in_subfolders, has_format_file
+from cluster.volumes import describe_missing_durability
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
@@ -166,6 +167,9 @@ def initialize_cluster(
         raise Refused("BadConfig", reason)
     for folder in shape.member_dir or (directory,):
         require_shared_mmap(Path(folder))
+    for folder in (directory, *shape.member_dir, *shape.disks):
+        if reason := describe_missing_durability(Path(folder)):
+            raise Refused("BadFolder", reason)
     write_file(draft, dump(config).encode(), 0o600 if config.has_secrets else 0o666)
     try:
         if origin is not None:

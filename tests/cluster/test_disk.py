@@ -129,3 +129,15 @@ def test_a_file_system_without_folder_locks_is_named_as_the_reason(
         lock_folder(tmp_path)
     assert refused.value.code == "CannotLock"
     assert opened() == []
+
+
+@pytest.mark.parametrize("is_fuse", [False, True])
+def test_only_fuse_needs_a_sync_of_all_drives_and_never_for_a_new_name(tmp_path, monkeypatch, is_fuse):
+    synced, file = [], tmp_path / "file"
+    file.touch()
+    monkeypatch.setattr(disk, "is_on_fuse", lambda _path: is_fuse)
+    monkeypatch.setattr(os, "sync", lambda: synced.append("all"))
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append(Path(f"/proc/self/fd/{fd}").readlink()))
+    Disk().sync_new_name(file)
+    Disk().sync_directory(tmp_path)
+    assert synced == ([file, tmp_path, "all"] if is_fuse else [tmp_path, tmp_path])

@@ -5,10 +5,12 @@ import re
 import shutil
 import stat
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from cluster.disk import write_file
+from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.work_folder import work_folder_if_running
 from tests.driver import trilith
@@ -230,6 +232,47 @@ def test_it_serves_on_a_share(folder, kind):
             assert "AlreadyRunning" in refusal(share, enter=drives.enter)
             assert ("other users can read" in server.said) == (kind == "smb")
             server.wait_ok()
+
+
+@pytest.mark.parametrize("last", ["file", "pack", "setting"])
+def test_a_power_cut_below_a_pool_loses_nothing(folder, last):
+    if shutil.which("mergerfs") is None:
+        pytest.skip("mergerfs is not installed")
+
+    @contextmanager
+    def pooled():
+        line = [*SHARES["pool"].split(), "-o", "category.create=mfs", ":".join(map(str, below)), pool]
+        with subprocess.Popen([*drives.enter, *line]) as process, ExitStack() as stack:
+            stack.callback(drives.run, "umount", "-l", pool)
+            stack.callback(process.kill)
+            block_until(lambda: drives.seen(pool).stat().st_dev != folder.stat().st_dev)
+            yield
+
+    with Drives(folder) as drives:
+        below, pool = [drives.mount(name, "ext4") for name in "ab"], folder / "pool"
+        drives.remount("commit=600", *below)
+        pool.mkdir()
+        objects = {f"{n}": random_bytes(3 * MIB if last == "file" else 20_000) for n in range(8)}
+        with pooled(), Server(pool / "data", enter=drives.enter, new=True) as server:
+            server.put(objects)
+            if last == "setting":
+                write_file(drives.seen(pool / "setting"), b"new")
+            drives.cut_power(*below)
+            server.process.kill()
+        drives.mount_again(*below)
+        with pooled(), Server(pool / "data", enter=drives.enter) as server:
+            assert not server.lacks(objects)
+            assert last != "setting" or drives.seen(pool / "setting").read_bytes() == b"new"
+
+
+def test_a_mount_without_durable_renames_is_refused_unless_it_has_data(folder):
+    with Drives(folder) as drives:
+        share = mount_share(drives, folder, "bindfs -f -o subtype=sshfs")
+        assert "fuse.sshfs" in refusal(share / "new", enter=drives.enter)
+        filled(folder / "below/old")
+        with Server(share / "old", enter=drives.enter) as server:
+            assert not server.lacks(OBJECTS)
+            assert "a crash can lose acknowledged writes" in server.said
 
 
 def test_a_pool_without_shared_mmap_is_refused_with_the_mount_option(folder):

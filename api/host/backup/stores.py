@@ -15,7 +15,7 @@ from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import lock_from_headers, md5_header, strengthen_object_lock, unexpired_object_lock
 from api.protocols.s3.formats.locks import parse_configuration
 from api.runtime.http.timestamps import parse_iso_ms
-from cluster.disk import sync_directory, sync_file
+from cluster.disk import is_on_fuse, sync_directory, sync_file, sync_new_name_on_fuse
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
@@ -99,13 +99,17 @@ class FolderStore(BackupStore):
                 sync_file(opened)
                 # Keep backup files out of the page cache, which the cluster's own data needs.
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            is_new_on_fuse = is_on_fuse(draft) and not file.exists()
             draft.replace(file)
         except OSError as error:  # add the path, which the error of a failed write lacks
             raise OSError(error.errno, error.strerror, str(self._root)) from error
         finally:
             with suppress(OSError):
                 draft.unlink()
-        sync_directory(file.parent)
+        if is_new_on_fuse:
+            sync_new_name_on_fuse(file)
+        else:
+            sync_directory(file.parent)
 
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
         try:
