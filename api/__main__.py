@@ -88,8 +88,8 @@ def main() -> RoleExit:
             object_listen=arguments.object_listen or node.object_listen,
             operator_listen=arguments.operator_listen or node.operator_listen,
             insecure_listen=node.insecure_listen or arguments.insecure_listen,
-            tls_cert=node.tls_cert and str(config.path(node.tls_cert)),
-            tls_key=node.tls_key and str(config.path(node.tls_key)),
+            tls_cert=node.tls_cert and str(config.unresolved_path(node.tls_cert)),
+            tls_key=node.tls_key and str(config.unresolved_path(node.tls_key)),
         )
         me = load_identity(config, node.name)
         credentials = read_credentials(config.path(config.identity.credentials))

@@ -123,7 +123,7 @@ class _ExtraProcess:
         self._config, self._link = config, link
         tls = ReloadingCertificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
         self._channel = _PassedConnectionListener(channel, tls, self._stop)
-        self._public_files = [str(config.path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
+        self._public_files = [str(config.unresolved_path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
         self._apps = apps = _build_components_like_main_process(setup)
         apps.router.admin.read_metrics = self._fetch_node_metrics
         self._stopping, self._metrics_request = trio.Event(), _MetricsRequest()

@@ -309,7 +309,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """The folder that contains `cluster.toml`. Set by `load`, and never written to the file."""
 
     def path(self, text: str) -> Path:
-        """Resolve a path from `cluster.toml` to an absolute path."""
+        """Resolve a path from `cluster.toml` to an absolute path.
+
+        A path that is kept to reload its file must come from `unresolved_path`, because a renewal may move a link.
+        """
         return self.unresolved_path(text).resolve()
 
     def unresolved_path(self, text: str) -> Path:

@@ -162,10 +162,12 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
     """
     if not any_node_uses_tcp(config):
         found = NodeIdentity(
-            config.cluster_id, name, files=TlsKeyFileWatcher(config.path(config.identity.tls), name, seen=False)
+            config.cluster_id,
+            name,
+            files=TlsKeyFileWatcher(config.unresolved_path(config.identity.tls), name, seen=False),
         )
     else:
-        found = load_tls_identity(config.path(config.identity.tls), config.cluster_id, name)
+        found = load_tls_identity(config.unresolved_path(config.identity.tls), config.cluster_id, name)
     role = next((role_of(node) for node in config.nodes if node.name == name), "")
     return replace(found, role=role, run=config.path(config.run))
 
@@ -179,7 +181,7 @@ def operator_identity(config: Config) -> NodeIdentity:
     if not any_node_uses_tcp(config):
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
     return load_tls_identity(
-        config.path(config.identity.tls), config.cluster_id, choose_node_identity_to_borrow(config)
+        config.unresolved_path(config.identity.tls), config.cluster_id, choose_node_identity_to_borrow(config)
     )
 
 
@@ -191,7 +193,7 @@ def choose_node_identity_to_borrow(config: Config) -> str:
 
     Raises Refused (BadKeys) if this host has no node keys.
     """
-    folder = config.path(config.identity.tls)
+    folder = config.unresolved_path(config.identity.tls)
     members = [node for node in config.member if os.path.exists(config.path(node.directory))]
     nodes: list[NodeConfig] = [*members, *config.steward, *config.member, *config.api, *config.chunkd]
     for node in nodes:

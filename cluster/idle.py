@@ -158,7 +158,7 @@ async def run_idle_tracker(config: Config) -> None:
     """Track whether this process is idle or asleep, and align its periodic sleeps. Runs until cancelled."""
     identity, seen = config.identity, None
     watched = [config.base, Path(config.base, FILE_NAME)]
-    watched += map(config.path, (identity.tls, identity.cluster_key, identity.credentials))
+    watched += map(config.unresolved_path, (identity.tls, identity.cluster_key, identity.credentials))
     paths, doze_at, keeps_pages = [str(one) for one in watched], 0.0, False
     _process.may_idle = True
     try:

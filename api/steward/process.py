@@ -118,7 +118,7 @@ async def run_steward(
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.from_config(config, me, meta)
     nodes.deletion_guard.members = meta.status
-    keys = KeyService(meta, ReloadingSealer(config.path(config.identity.cluster_key)))
+    keys = KeyService(meta, ReloadingSealer(config.unresolved_path(config.identity.cluster_key)))
     buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
     object_keys = ObjectKeys(meta, keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
@@ -184,7 +184,9 @@ async def run_maintenance_workers(
     )
     conversion = BucketConversion(meta, nodes, timings, reconciler.schedule_check_of_all_chunks)
     expiration = Expiration(meta, timings, lambda: nodes.space.level)
-    deliveries = NotificationDelivery(config, meta, ReloadingSealer(config.path(config.identity.cluster_key)))
+    deliveries = NotificationDelivery(
+        config, meta, ReloadingSealer(config.unresolved_path(config.identity.cluster_key))
+    )
     subscriptions = Subscriptions(meta, timings, deliveries.open_handler)
     feed_trimming = FeedTrimming(meta, config.limits, timings)
     down_disks = DownDiskRecorder(meta, nodes, timings)

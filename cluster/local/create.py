@@ -167,8 +167,8 @@ def initialize_cluster(
         raise Refused("BadConfig", reason)
     for folder in shape.member_dir or (directory,):
         require_shared_mmap(Path(folder))
-    for folder in (directory, *shape.member_dir, *shape.disks):
-        if reason := describe_missing_durability(Path(folder)):
+    for path in (str(directory), *shape.member_dir, *shape.disks):
+        if reason := describe_missing_durability(Path(path)):
             raise Refused("BadFolder", reason)
     write_file(draft, dump(config).encode(), 0o600 if config.has_secrets else 0o666)
     try:

@@ -6,10 +6,12 @@ import os
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -17,6 +19,7 @@ import pytest
 
 from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
+from api.host.folders.work import set_link
 from api.migration.minio import run_server as server_command
 from api.operator.minio.admin.encryption import encrypt
 from cluster.config import load
@@ -172,6 +175,40 @@ def test_a_folder_of_certificates_turns_on_https(folder, tmp_path):
     with server(folder, "--certs-dir", tmp_path, DEFAULT_BUCKETS="photos"):
         assert "photos" in command(folder, "ls")
         assert read_endpoints(folder).object.startswith("https://")
+
+
+@pytest.mark.parametrize("drives", [1, 2])
+def test_files_are_reloaded_through_links_that_a_renewal_moves(folder, tmp_path, drives):
+    def renew(name):
+        (new := tmp_path / name).mkdir()
+        replace_ca_and_certificate(new, ["localhost"])
+        (new / "token").touch(0o600)
+        (new / "token").write_text(name * 10)
+        set_link(tmp_path / "live", new)
+        return (new / CERTIFICATE).read_text()
+
+    def metrics_status(token):
+        with closing(HTTPSConnection(*ports[1], context=trusting)) as connection:
+            connection.request("GET", "/metrics", headers={"authorization": f"Bearer {token}"})
+            with connection.getresponse() as response:
+                return response.status
+
+    renew("first")
+    (certs := tmp_path / "certs").mkdir()
+    (certs / "public.crt").symlink_to(f"../live/{CERTIFICATE}")
+    (certs / "private.key").symlink_to(f"../live/{KEY}")
+    folders, trusting = [folder / f"d{n}" for n in range(drives)], ssl._create_unverified_context()
+    with Server(*folders, new=True):
+        pass
+    (folders[0] / "metrics.token").symlink_to(tmp_path / "live/token")
+    with server(*folders, "--certs-dir", certs):
+        command(folders[0], "ls")
+        found = read_endpoints(folders[0])
+        ports = [("127.0.0.1", int(url.rpartition(":")[2])) for url in (found.object, found.operator)]
+        assert metrics_status("first" * 10) == 200
+        renewed = renew("second")
+        assert all(ssl.get_server_certificate(port) in renewed for port in ports)
+        assert (metrics_status("second" * 10), metrics_status("first" * 10)) == (200, 401)
 
 
 @pytest.mark.real_starts

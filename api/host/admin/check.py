@@ -118,7 +118,7 @@ def _verify_replicas(config: Config, scope: Name | None, marks: Bookmarks, obser
         apply_outbound_config(config.outbound)
         admin = Admin(config, meta, nodes, progress)
         reading = Verification(admin, scope, marks)
-        keys = KeyService(meta, ReloadingSealer(config.path(config.identity.cluster_key)))
+        keys = KeyService(meta, ReloadingSealer(config.unresolved_path(config.identity.cluster_key)))
         async with open_unwrapping_nursery() as nursery:
             if not progress.is_shown:
                 nursery.start_soon(_report_progress, reading, observer)

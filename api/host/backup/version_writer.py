@@ -85,7 +85,7 @@ class VersionWriter:
         self._bucket = bucket
         self.is_original_bucket = (source.name, source.owner) == (bucket.name, bucket.owner)
         self._classes = cluster.call(cluster.admin.read_space).classes
-        self._keys = KeyService(cluster.client, ReloadingSealer(config.path(config.identity.cluster_key)))
+        self._keys = KeyService(cluster.client, ReloadingSealer(config.unresolved_path(config.identity.cluster_key)))
 
     def close(self) -> None:
         self._cluster.call(self._keys.aclose)

@@ -96,9 +96,7 @@ def _read_named_files(folder: Path, names: set[str]) -> Files:
     for name in names:
         try:
             is_link = name != FILE_NAME and (folder / name).is_symlink()
-            files[name] = (
-                _SYMLINK_PREFIX + os.fsencode((folder / name).resolve()) if is_link else (folder / name).read_bytes()
-            )
+            files[name] = _SYMLINK_PREFIX + _link_target(folder / name) if is_link else (folder / name).read_bytes()
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
             continue
         except PermissionError:
@@ -107,6 +105,12 @@ def _read_named_files(folder: Path, names: set[str]) -> Files:
         except OSError:
             files[name] = b""
     return files
+
+
+def _link_target(link: Path) -> bytes:
+    """Return the absolute target of a link. If the target is itself a link, a renewal may move it, so it is not
+    followed."""
+    return os.fsencode(os.path.normpath(link.parent.resolve() / link.readlink()))
 
 
 def write_or_delete_file(folder: Path, name: str, content: bytes | None) -> None:

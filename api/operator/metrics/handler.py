@@ -54,7 +54,7 @@ class Metrics:
         self._name = name
         self._status = status
         self._siblings = siblings
-        self._token_file = config.path(config.metrics.token_file)
+        self._token_file = config.unresolved_path(config.metrics.token_file)
         self._logged_token_error = ""
 
     async def has_valid_token(self, message: Request) -> bool:

@@ -55,7 +55,7 @@ async def open_public_port(
     # MinIO also listens on IPv6 for this address.
     if host == "0.0.0.0" and was_created_by_server_command(config):  # noqa: S104
         host = "::"
-    folder, logged = config.path(config.identity.tls), ""
+    folder, logged = config.unresolved_path(config.identity.tls), ""
     # Without SO_REUSEPORT, the public socket could not bind to the same port number as the loopback socket.
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure

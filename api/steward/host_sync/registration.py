@@ -44,7 +44,7 @@ class SyncState:
 
 
 def own_peer_check(config: Config) -> PeerCheck:
-    return peer_check_for_tls_folder(config.path(config.identity.tls), config.cluster_id)
+    return peer_check_for_tls_folder(config.unresolved_path(config.identity.tls), config.cluster_id)
 
 
 def own_registry_signer(config: Config) -> RegistrySigner:

@@ -1,5 +1,7 @@
 """A certificate that was renewed is shown to the next client, and no half of one is."""
 
+import os
+import shutil
 import ssl
 from pathlib import Path
 
@@ -48,10 +50,30 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there_too(tmp_path: Path
 
 def test_a_subfolder_of_minios_certificates_serves_its_names(tmp_path: Path) -> None:
     for folder, name in ((tmp_path, "main.test"), (tmp_path / "other", "*.other.test")):
-        folder.mkdir(exist_ok=True)
-        replace_ca_and_certificate(folder, [name])
-        (folder / CERTIFICATE).rename(folder / "public.crt")
-        (folder / KEY).rename(folder / "private.key")
+        issue(folder, name)
     certificate = ReloadingCertificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))
     assert b"other.test" in shown(certificate, "s3.Other.test")
     assert b"main.test" in shown(certificate, "unknown.test") == shown(certificate)
+
+
+def issue(folder: Path, name: str) -> None:
+    folder.mkdir(exist_ok=True)
+    replace_ca_and_certificate(folder, [name])
+    (folder / CERTIFICATE).rename(folder / "public.crt")
+    (folder / KEY).rename(folder / "private.key")
+
+
+def test_subfolders_are_added_renewed_with_other_names_and_removed(tmp_path: Path) -> None:
+    issue(tmp_path, "main.test")
+    os.utime(tmp_path, (0, 0))  # so that a change within the same clock tick is visible
+    certificate = ReloadingCertificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))
+    (tmp_path / "other").mkdir()
+    os.utime(tmp_path, (1, 1))
+    assert b"main.test" in shown(certificate, "one.test")
+    issue(tmp_path / "other", "one.test")
+    assert b"one.test" in shown(certificate, "one.test")
+    issue(tmp_path / "other", "two.test")
+    assert b"two.test" in shown(certificate, "two.test")
+    assert b"main.test" in shown(certificate, "one.test")
+    shutil.rmtree(tmp_path / "other")
+    assert b"main.test" in shown(certificate, "two.test")
