@@ -7,6 +7,7 @@ request bodies without a limit and its response timeout aborts long downloads.
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -21,6 +22,7 @@ from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
 from api.core.data.space import METADATA_SHARE
+from api.core.data.spool import SpoolFolder
 from api.core.data.writer import Writer
 from api.core.events.notifications.buckets import BucketNotifications
 from api.core.events.notifications.targets import Targets
@@ -197,7 +199,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
     nodes = Nodes.from_config(config, me, meta)
     nodes.polls.allows_skipping = True
     buffers = BufferPool(limits, wait_s=memory_budget.memory_wait_s(config.timings))
-    writer = Writer(nodes, meta, buffers, config, meta.inline_bytes_max)
+    writer = Writer(nodes, meta, buffers, config, meta.inline_bytes_max, SpoolFolder(Path(config.home), config))
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUseReporter(meta, commit_s)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root.account_id)

@@ -16,6 +16,9 @@ BLOCK_BYTES = 64 * KIB
 CHUNK_BYTES = 8 * MIB
 """The largest size of a chunk. Objects are split at multiples of this size."""
 
+SLOW_UPLOAD_BYTES_PER_S = 512 * KIB
+"""The rate below which an upload is slow. A faster client fills the smallest chunk buffer within two seconds."""
+
 LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
 """The size from which a metadata database counts as large, and the largest object that a large database stores inline.
 
@@ -85,7 +88,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     connections_max: int | None = None  # open client connections per API process
     # Open connections per client IP address, so that one client cannot use all connections.
     connections_per_address_max: int = 2048
-    # Concurrent requests per API process, not counting stalled clients. Additional requests get 503 SlowDown.
+    # Concurrent requests per API process, not counting slow clients. Additional requests get 503 SlowDown.
     requests_in_flight_max: int = 512
     watchers_max: int = 1024  # requests waiting on a change feed, per API process; not counted as in flight
     zips_max: int | None = None  # zip downloads that the console of one API process prepares or sends concurrently

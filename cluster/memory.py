@@ -143,7 +143,8 @@ class MemoryBudget:
         )
 
     def connections_max(self, limits: Limits) -> int:
-        return _configured_or_automatic(limits.connections_max, self.count_fitting_in_budget(256 * KIB, 4096, 640))
+        automatic = 512 + self.count_fitting_in_budget(256 * KIB, 4096 - 512, 128)
+        return _configured_or_automatic(limits.connections_max, automatic)
 
     def zips_max(self, limits: Limits) -> int:
         return _configured_or_automatic(limits.zips_max, self.count_fitting_in_budget(128 * MIB, 8, 2))

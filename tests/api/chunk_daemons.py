@@ -2,6 +2,7 @@
 memory."""
 
 import errno
+import math
 import shutil
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
@@ -14,6 +15,7 @@ import trio
 from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
+from api.core.data.spool import SpoolFolder
 from api.core.data.writer import StoredBody, Writer
 from api.runtime.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
@@ -157,7 +159,9 @@ class ChunkDaemons:
         known = msgspec.structs.replace(config, chunkd=config.chunkd[:configured])
         self.nodes = Nodes(self.clients[:configured], metadata, known, me)
         self.budget = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
-        self.writer = Writer(self.nodes, metadata, self.budget, config)
+        self.spools = SpoolFolder(Path(config.base), config)
+        self.spools.failed_at = math.inf  # only the tests of spools use them
+        self.writer = Writer(self.nodes, metadata, self.budget, config, spools=self.spools)
         self.reader = Reader(self.nodes, metadata, self.budget, config)
         self._daemons: dict[int, tuple[trio.CancelScope, trio.Event]] = {}
         self.stores = {}

@@ -2,6 +2,7 @@
 
 import urllib.error
 import urllib.request
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -18,10 +19,10 @@ from metaraft.protocol.model import Replicated
 from tests.api.protocols.s3.browser_forms import CONTENT_TYPE, body, signed
 from tests.api.protocols.s3.messages import message
 from tests.api.protocols.s3.signed_client import HOST, Client
-from tests.api.runtime.server.local_server import BOTH, edge, read_answer
+from tests.api.runtime.server.local_server import BOTH, chunked, edge, read_answer
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
-from tests.polling import TIMEOUT_S
+from tests.polling import TIMEOUT_S, until
 
 FORM = "application/x-www-form-urlencoded"
 V4 = "AWS4-HMAC-SHA256 Credential=a"
@@ -210,10 +211,11 @@ async def connection_over_the_cap(cluster: WholeCluster, by: ServerKind) -> None
     """Its request is not read, so the response is for S3 clients, with headers that others understand."""
     answer = cluster.apps.router.error
     async with edge(server=by, error_answer=answer, connections_max=1) as server, await server.connect() as first:
-        await first.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        await read_answer(first)
-        async with await server.connect() as second:
-            status, headers, said = await read_answer(second)
+        await first.send_all(chunked(b""))
+        await until(lambda: server.seen)
+        with patch("api.runtime.server.connection.SPARE_CONNECTIONS", 0):
+            async with await server.connect() as second:
+                status, headers, said = await read_answer(second)
     assert (status, headers["retry-after"], headers["x-error-code"]) == (503, "1", "SlowDown")
     assert xml.parse(said, "Error").value("Code") == "SlowDown"
 

@@ -200,6 +200,12 @@ class BufferPool:
         """The number of tasks that are waiting for a buffer of any kind."""
         return sum(queue.length for queue in self._queues)
 
+    @property
+    def has_memory_for_slow_uploads(self) -> bool:
+        """Whether a slow upload may take a buffer, because half of the pool and of the first buffers would stay
+        free."""
+        return 2 * (self.lent_bytes + CHUNK_BYTES) <= self.bytes_max and 2 * self._first.lent < self._first.bytes_max
+
     async def acquire(self, size: int) -> Buffer:
         """Wait for a buffer and return it with one reference. `size` is SMALL_BYTES, PIECE_BYTES, or at least
         CHUNK_BYTES.

@@ -28,6 +28,7 @@ from api.core.data.buffers import Buffer, BufferPool
 from api.core.data.coding.fragments import Fragment
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import Nodes
+from api.core.data.spool import SpoolFolder
 from api.core.data.write_targets import write_refused_error
 from api.runtime.http.records import record
 from chunkd.protocol.client import ChunkClient, ChunkToPut
@@ -79,6 +80,7 @@ class UploadResources:
     stragglers: "dict[ChunkUpload, None]"
     small_uploads: WeakSet[object] = field(default_factory=WeakSet)
     large_uploads: WeakSet[object] = field(default_factory=WeakSet)
+    spools: SpoolFolder | None = None
 
 
 @record

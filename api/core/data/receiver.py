@@ -10,6 +10,10 @@ A chunk starts in a small buffer, and moves to a whole-chunk buffer when the sma
 a buffer for a long time while other transfers are waiting, it stores the bytes received so far as a shorter chunk.
 While memory is scarce, its next chunks then get smaller buffers that the client can fill in time.
 
+A slow client gets buffers only while memory is plentiful. Otherwise its next chunk collects in a temporary file
+(`api.core.data.spool`), and passes through the buffers once it is complete. The speed of a new upload is unknown, so
+its first bytes go to that file too.
+
 Digests are computed over the plaintext. A chunk is then compressed, encrypted, hashed for its id and erasure-coded, in
 that order.
 """
@@ -24,12 +28,13 @@ from api.core.data.buffers import HOLD_S_MAX, SMALL_BYTES, Buffer
 from api.core.data.chunk_upload import HashedChunk, UploadResources
 from api.core.data.frames import SAMPLED_BYTES_MIN, compress, may_be_compressible
 from api.core.data.pending_chunks import PendingChunks
+from api.core.data.spool import Spool
 from api.core.encryption.cipher import PartKey
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.runtime.http.records import record
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
-from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from cluster.limits import CHUNK_BYTES, KIB, MIB, SLOW_UPLOAD_BYTES_PER_S, Limits
 from cluster.tasks import acquire_limiter_token, in_limited_thread, in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
@@ -126,6 +131,8 @@ class BodyReceiver:
         self._refs: list[ChunkRef | None] = []
         self._storing = 0
         self._buffer: Buffer | None = None
+        self._spool: Spool | None = None
+        self._is_fast = False  # whether the client was fast when its speed was last measured
         self._filled = 0
         self._submitted = 0
         self._digest_until = 0
@@ -160,7 +167,7 @@ class BodyReceiver:
     def close(self) -> None:
         """Cancel the upload's background tasks and release its buffers. Replicas that are in flight are not
         affected."""
-        self._closed = True
+        self._closed, self._spool = True, None
         for scope in self._tasks:
             scope.cancel()
         if self._buffer is not None:
@@ -190,6 +197,7 @@ class BodyReceiver:
         if (buffer.size == SMALL_BYTES and not buffer.has_waiters) or not self._may_cut_chunk_early():
             return False
         self._paced_bytes = max(MIB, self._filled // MIB * MIB)
+        self._is_fast = False
         self._finish_current_chunk_nowait()
         return True
 
@@ -245,6 +253,7 @@ class BodyReceiver:
                 raise Refused("IncompleteBody", f"the request body is longer than its declared size of {size} bytes")
             if not inline:
                 await self._copy_into_chunks(memoryview(packet))
+                del packet  # a slow client must not hold its last packet while it sends the next one
                 continue
             head += packet
             if len(head) > self._inline_max:
@@ -254,11 +263,19 @@ class BodyReceiver:
                 head = bytearray()
         if size is not None and self._size < size:
             raise Refused("IncompleteBody", f"the body ended after {self._size} of {size} bytes")
+        if self._spool is not None:
+            await self._empty_spool(self._spool)
         return bytes(head) if inline else None
 
-    async def _copy_into_chunks(self, data: memoryview) -> None:
+    async def _copy_into_chunks(self, data: memoryview, *, may_spool: bool = True) -> None:
         while data:
+            if self._spool is not None:
+                data = await self._copy_into_spool(self._spool, data)
+                continue
             buffer = self._buffer
+            needs_buffer = buffer is None or self._filled == buffer.size
+            if needs_buffer and may_spool and self._size != self._announced and await self._maybe_start_spool():
+                continue
             if buffer is None:
                 buffer = await self._begin_chunk()
             elif self._filled == buffer.size:
@@ -277,6 +294,46 @@ class BodyReceiver:
                 self._finish_current_chunk_nowait()
             elif self._shared.buffers.chunk_buffer_waiters:
                 self.maybe_cut_chunk_early_nowait()
+
+    async def _maybe_start_spool(self) -> bool:
+        """Continue the current chunk in a spool if memory is scarce and the client may be slow. Return whether that
+        happened."""
+        small, folder = self._buffer, self._shared.spools
+        waited_s = 0.0 if small is None else trio.current_time() - self._held_since
+        if small is not None:
+            self._is_fast = self._filled > waited_s * SLOW_UPLOAD_BYTES_PER_S
+        if self._is_fast or folder is None or self._shared.buffers.has_memory_for_slow_uploads:
+            return False
+        if (spool := folder.maybe_start_spool()) is None:
+            return False
+        if small is not None:
+            self._held_since = inf  # the small buffer must not be stored as a partly filled chunk while this task waits
+            if not await spool.append(small.view[: self._filled]):
+                return False
+            self._buffer, self._filled, spool.waited_s = None, 0, waited_s
+            small.release()
+        self._spool = spool
+        return True
+
+    async def _copy_into_spool(self, spool: Spool, data: memoryview) -> memoryview:
+        """Append bytes to the spool, and return those that it did not take. Empty the spool if its chunk is complete,
+        the client is fast, or the drive refuses the bytes."""
+        part = data[: CHUNK_BYTES - spool.size]
+        is_written = await spool.append(part)
+        self._is_fast = spool.size > SMALL_BYTES + spool.waited_s * SLOW_UPLOAD_BYTES_PER_S
+        if self._is_fast or spool.size == CHUNK_BYTES or not is_written:
+            await self._empty_spool(spool)
+        return data[len(part) :] if is_written else data
+
+    async def _empty_spool(self, spool: Spool) -> None:
+        self._spool, self._paced_bytes = None, CHUNK_BYTES
+        while spool.size:
+            # Get the buffer before the bytes, so that an upload holds no piece of the spool while it waits.
+            if self._buffer is None:
+                await self._begin_chunk()
+            elif self._filled == self._buffer.size:
+                await self._move_to_chunk_buffer(self._buffer)
+            await self._copy_into_chunks(await spool.take(SMALL_BYTES), may_spool=False)
 
     async def _begin_chunk(self) -> Buffer:
         """Wait until the upload may have another chunk in flight, then acquire a small buffer for that chunk."""

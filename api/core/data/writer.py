@@ -26,6 +26,7 @@ from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import Nodes
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.receiver import BodyReceiver, Packet, ReceivedBody, check_body_size
+from api.core.data.spool import SpoolFolder
 from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
 from api.runtime.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
@@ -132,9 +133,11 @@ class Writer:
         buffers: BufferPool,
         config: Config,
         inline_bytes: Callable[[], int] | None = None,
+        spools: SpoolFolder | None = None,
     ) -> None:
         """Create the writer. If `inline_bytes` is given, it returns the size limit to use instead of
-        `limits.inline_bytes`."""
+        `limits.inline_bytes`. Without `spools`, slow uploads always use transfer memory."""
+        self._spools = spools
         self._inline_bytes = inline_bytes or (lambda: config.limits.inline_bytes)
         self._nodes = nodes
         self._buffers = buffers
@@ -163,6 +166,7 @@ class Writer:
                 self._late_acks,
                 self._repair_reports,
                 self._stragglers,
+                spools=self._spools,
             )
             try:
                 nursery.start_soon(self._late_acks.run)

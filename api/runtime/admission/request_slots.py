@@ -6,6 +6,9 @@ the share of its client address. So a request with credentials acquires its slot
 wait if the key is cached. If authentication fails or the body is read first, the request acquires a slot for its
 address. Credentials that are not cached need a metadata query before the request has a slot, and
 `credential_lookup_slot` limits these queries.
+
+A slow upload mostly waits for its client, so its slot does not count towards the limit of a port that queues requests.
+The limit on connections bounds the number of such uploads.
 """
 
 import math
@@ -49,6 +52,9 @@ LARGE_DOCUMENT_WAIT_S = 20.0
 """How long a request waits for one of the limited slots for holding a large XML or JSON body, or a listing, in
 memory."""
 
+SLOW_AFTER_S = 0.25
+"""How far a request body may fall behind `SLOW_UPLOAD_BYTES_PER_S` before its upload counts as slow."""
+
 _CALLERS_MAX = 4096
 """When this many callers are tracked for dividing the event loop's time, the entries of the idle callers are
 discarded."""
@@ -86,7 +92,11 @@ class RequestSlots:
         rates: RateLimiter | None = None,
     ) -> None:
         self.configured_max = limits.requests_in_flight_max
-        self.slots = FairSemaphore(most or (lambda: self.configured_max), idle)
+        self.slots = FairSemaphore(most or (lambda: self.configured_max), lambda: idle() + self._count_slow_uploads())
+        self.receiving: dict[AdmissionTicket, float] = {}
+        """The requests that are receiving their body, each with the time at which it becomes slow."""
+        self.slow_uploads: set[AdmissionTicket] = set()
+        self._counted_at = -math.inf
         self.lookup_slots = FairSemaphore(lambda: self.configured_max)
         large_max = memory_budget.count_fitting_in_budget(8 * MIB, self.configured_max, 4)
         self.large_document_slots = FairSemaphore(lambda: large_max) if large_max < self.configured_max else None
@@ -98,6 +108,12 @@ class RequestSlots:
         self.is_shared = False
         self._turns: dict[str, CallerEventLoopShare] = {}
 
+    def _count_slow_uploads(self) -> int:
+        if self.wait_s and self.receiving and (now := trio.current_time()) >= self._counted_at + SLOW_AFTER_S / 4:
+            self._counted_at = now
+            self.slow_uploads.update(one for one, slow_at in self.receiving.items() if slow_at <= now and one.has_place)
+        return len(self.slow_uploads)
+
     def time_share_of(self, caller: str) -> CallerEventLoopShare:
         """Return the state that tracks a caller's share of the event loop's time, and create the state if the caller is
         new."""
@@ -108,7 +124,7 @@ class RequestSlots:
         return self._turns[caller]
 
 
-class AdmissionTicket(msgspec.Struct):
+class AdmissionTicket(msgspec.Struct, eq=False):
     """The admission state of one request: its slots, its caller and its rate limits.
 
     `began` is the arrival time of the request. If `has_place` is true, the request holds a slot, which the port

@@ -25,6 +25,7 @@ from api.runtime.server.connection_limits import (
     HANDSHAKE_S,
     HEAD_TIMEOUT_S,
     LINGER_S,
+    SPARE_CONNECTIONS,
     ClientGone,
     Connections,
     Stream,
@@ -94,7 +95,7 @@ class Connection:
         """The bytes that were read from the socket but not yet consumed."""
         self._scope = trio.CancelScope()
         self._idle = False
-        self._had_request = self._is_reused = False
+        self._had_request = self._is_reused = self._is_lingering = False
         self._reads_left = 0
         self.overdue_at = math.inf
         self.client = self.server = ("", 0)
@@ -115,7 +116,7 @@ class Connection:
         except OSError:  # the client closed the connection before it was served
             return
         address = self.sender.address = self.client[0]
-        full = self.connections.check_new_connection(address)
+        full = self.connections.check_new_connection(address, SPARE_CONNECTIONS)
         if full is not None:
             await reject_connection(stream, self.connections.build_and_log_refusal(full, next(self._ids), address))
             return
@@ -126,6 +127,7 @@ class Connection:
                     with trio.fail_after(HANDSHAKE_S):
                         await stream.handshake()
                     self.tls_version = stream.tls_version
+                    self.connections.idle.pop(self, None)  # the wait for the first request makes it the newest
                 while await self._serve_one_request():
                     self._is_reused = True
                 # Send close_notify only after a complete response. After an error, its absence tells the client that
@@ -134,7 +136,7 @@ class Connection:
                     with trio.move_on_after(LINGER_S):
                         await stream.send_eof()
         finally:
-            self.connections.discard(self, address)
+            self.connections.discard(self)
             self.connections.uncount_connection_for_caller(self.caller)
 
     def close_if_idle(self) -> None:
@@ -145,6 +147,13 @@ class Connection:
     def close_overdue(self) -> None:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
+
+    def maybe_evict(self) -> bool:
+        """Close an idle connection in favor of a new one, unless a request has just arrived. Return whether it
+        closes."""
+        if closes := self._is_lingering or self._stream.is_idle():
+            self._scope.cancel()
+        return closes
 
     def should_close_to_shed_load(self) -> bool:
         """Return whether to close this connection to shed load, and if so, subtract it from `Connections.surplus`.
@@ -199,6 +208,7 @@ class Connection:
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6). A client
         # that requested the close sends no more requests.
         if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_unread_input())):
+            self._is_lingering, self.connections.idle[self] = True, self.now()
             await lingering_close(self._stream)
         return False
 
@@ -211,7 +221,8 @@ class Connection:
         # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
         if buffer:
             await trio.lowlevel.checkpoint()
-        idle_until = self.now() + self.limits.keep_alive_s
+        idle, now = self.connections.idle, self.now()
+        idle[self], idle_until = now, now + self.limits.keep_alive_s
         # The first request has usually arrived by the time the connection is accepted.
         read_immediately = not self._had_request
         while True:
@@ -226,6 +237,9 @@ class Connection:
                     # head to choose its format.
                     del buffer[: end + 4]
                     self._had_request = True
+                    if self not in idle:  # the connection was evicted just before this request arrived
+                        return None
+                    del idle[self]
                     if self._scope.deadline != math.inf:
                         self._scope.deadline = math.inf
                     return head
@@ -309,10 +323,12 @@ class _Exchange:
 
     def claim_connection(self, caller: str) -> None:
         connection = self._connection
-        if caller != connection.caller:
+        # An upload can keep a connection busy for hours, so near the limits each upload checks the share again.
+        if caller != connection.caller or (connection.connections.is_crowded and not self.body_read):
             connection.connections.uncount_connection_for_caller(connection.caller)
             connection.caller = ""
-            if (error := connection.connections.count_connection_for_caller(caller, self.peer)) is not None:
+            error = connection.connections.count_connection_for_caller(caller, self.peer, is_upload=not self.body_read)
+            if error is not None:
                 self.close = True
                 raise error
             connection.caller = caller

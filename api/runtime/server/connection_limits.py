@@ -2,9 +2,13 @@
 
 A client is stalled when it has read nothing for STALL_S. Examples are a proxy with full buffers, a paused download and
 a paused media player. A stall may last for hours, so a stalled connection must not hold resources that others need. Its
-buffers are released, and it does not count as a request in progress. When a limit is exceeded or a new client needs a
-connection, the connection that has been stalled longest is closed first. `api.runtime.admission.request_slots` limits
-the concurrent requests.
+buffers are released, and it does not count as a request in progress. When a limit on stalled clients is exceeded, the
+connection that has been stalled longest is closed first. `api.runtime.admission.request_slots` limits the concurrent
+requests.
+
+A connection is idle while it has no request in progress. At a connection limit, a new connection replaces the one that
+has been idle longest, or else the one that has been stalled longest. If all connections are busy, a few spare
+connections remain for health checks.
 """
 
 import os
@@ -52,6 +56,13 @@ STALL_S = 1.0
 """How long a client may read nothing before it counts as stalled. This is well below the 5 s that other requests wait
 for memory."""
 
+SPARE_CONNECTIONS = 64
+"""The number of connections that are accepted beyond a limit. They serve health checks, and refuse other requests."""
+
+_SETTLED_S = 1.0
+"""A connection that has been idle for less than this is the last to be replaced, because its request may be on the
+way."""
+
 _WATCH_S = 0.5
 """The interval between checks for timed-out and stalled connections."""
 
@@ -82,6 +93,10 @@ class ClosableConnection(Protocol):
 
     def close_overdue(self) -> None:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
+
+    def maybe_evict(self) -> bool:
+        """Close an idle connection in favor of a new one, unless a request has just arrived. Return whether it
+        closes."""
 
 
 class StallableSender(Protocol):
@@ -166,7 +181,10 @@ class Connections:
         self.connections_max = memory_budget.connections_max(limits)
         self.stalls = StalledClientTracker(limits)
         self._error_response = error_response
-        self.open: set[ClosableConnection] = set()
+        self.open: dict[ClosableConnection, str] = {}  # the client address of each connection
+        self.idle: dict[ClosableConnection, float] = {}
+        """The time since which each idle connection has been idle, oldest first. The connections maintain it."""
+        self.is_crowded = False  # whether the newest connection found half of a limit in use
         self._addresses: Counter[str] = Counter()
         self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # the number of refused requests, by error code
@@ -194,22 +212,40 @@ class Connections:
         recent = trio.current_time() + self.limits.keep_alive_s - _WATCH_S
         return max(0, sum(connection.overdue_at > recent for connection in self.open) - self.waiting())
 
-    def check_new_connection(self, address: str) -> TrilithError | None:
-        """Return the error to send if a new connection from this address would exceed a limit, or None if it may be
-        accepted.
+    def check_new_connection(self, address: str, spare: int = 0) -> TrilithError | None:
+        """Return the error to send if a new connection from this address would exceed a limit by more than `spare`, or
+        None if it may be accepted.
 
-        If possible, a stalled connection is closed to stay within the limit.
+        If possible, an idle or stalled connection is closed to stay within the limit.
         """
-        limits, stalls = self.limits, self.stalls
-        name = "connections_max"
-        if len(self.open) >= self.connections_max and not stalls.close_longest_stalled_connection(name):
-            return _connection_limit_error(name, self.connections_max)
-        name = "connections_per_address_max"
-        if self._addresses[
-            address
-        ] >= limits.connections_per_address_max and not stalls.close_longest_stalled_connection(name, address):
-            return _connection_limit_error(name, limits.connections_per_address_max)
+        for name, most, among in self._limits_for(address):
+            used = len(self.open) if among is None else self._addresses[among]
+            if not (
+                used < most
+                or self._evict_idle_connection(among, _SETTLED_S)
+                or self.stalls.close_longest_stalled_connection(name, among)
+                or used < most + spare
+                or self._evict_idle_connection(among, 0.0)
+            ):
+                return _connection_limit_error(name, most)
         return None
+
+    def _limits_for(self, address: str) -> tuple[tuple[str, int, str | None], ...]:
+        """Return the name and value of each connection limit, and the address that it counts, or None for all."""
+        return (
+            ("connections_per_address_max", self.limits.connections_per_address_max, address),
+            ("connections_max", self.connections_max, None),
+        )
+
+    def _evict_idle_connection(self, address: str | None, idle_s_min: float) -> bool:
+        latest = trio.current_time() - idle_s_min
+        for connection, since in self.idle.items():
+            if since > latest:
+                break
+            if connection in self.open and address in (None, self.open[connection]) and connection.maybe_evict():
+                self.discard(connection)
+                return True
+        return False
 
     def build_and_log_refusal(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
         """Count and log a request that is refused before it reaches the application, and return the complete response
@@ -225,29 +261,29 @@ class Connections:
         return encode_closing_response(response, request_id, date, head_only=scope["method"] == "HEAD")
 
     def add(self, connection: ClosableConnection, address: str) -> None:
-        """Add an open connection."""
-        self.open.add(connection)
+        """Add a new connection, which is idle until its first request."""
+        self.open[connection], self.idle[connection] = address, trio.current_time()
         self._addresses[address] += 1
+        self.is_crowded = 2 * len(self.open) > min(self.connections_max, self.limits.connections_per_address_max)
 
-    def discard(self, connection: ClosableConnection, address: str) -> None:
-        """Remove a closed connection."""
-        self.open.discard(connection)
-        self._addresses[address] -= 1
-        if not self._addresses[address]:
-            del self._addresses[address]
+    def discard(self, connection: ClosableConnection) -> None:
+        """Remove a connection that is closing, unless it is already removed."""
+        self.idle.pop(connection, None)
+        if (address := self.open.pop(connection, None)) is not None and (left := self._addresses.pop(address) - 1):
+            self._addresses[address] = left
 
-    def count_connection_for_caller(self, caller: str, address: str) -> TrilithError | None:
+    def count_connection_for_caller(self, caller: str, address: str, *, is_upload: bool) -> TrilithError | None:
         """Count an open connection towards a caller's share of the connection limits. Return an error instead if the
-        share is exhausted.
+        share or the limit is exhausted.
 
-        Stalled connections count as free, because a new connection closes one of them.
+        Idle and stalled connections count as free, because a new connection closes one of them. Uploads get a smaller
+        share than other requests, so that a caller can still read while its uploads are refused.
         """
-        for name, most, used in (
-            ("connections_max", self.connections_max, len(self.open)),
-            ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
-        ):
-            others = max(0, used - 1 - len(self.stalls))
-            if not is_within_fair_share(caller, min(self._callers[caller], others), max(1, most - others)):
+        for name, most, among in self._limits_for(address):
+            used = len(self.open) if among is None else self._addresses[among]
+            others = max(0, used - 1 - len(self.stalls) - len(self.idle))
+            free = (most - others) * (1 if is_upload else 2)
+            if not is_within_fair_share(caller, min(self._callers[caller], others), free):
                 return _connection_limit_error(name, most)
         self._callers[caller] += 1
         return None

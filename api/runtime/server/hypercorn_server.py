@@ -63,6 +63,7 @@ class LimitEnforcingTcpServer(TCPServer):
         self._idle = True
         self._head_deadline: float | None = None
         self._read_scope = trio.CancelScope()
+        self._scope = trio.CancelScope()
         self._ending = False
         self.overdue_at = math.inf  # this class enforces its own timeouts, so the shared timer must never close it
 
@@ -83,11 +84,12 @@ class LimitEnforcingTcpServer(TCPServer):
             return
         self._connections.add(self, address)
         try:
-            with trio.fail_after(HANDSHAKE_S):
-                await stream.handshake()
-            await self._serve(client, unmap_ipv4_address(stream.socket.getsockname()))
+            with self._scope:
+                with trio.fail_after(HANDSHAKE_S):
+                    await stream.handshake()
+                await self._serve(client, unmap_ipv4_address(stream.socket.getsockname()))
         finally:
-            self._connections.discard(self, address)
+            self._connections.discard(self)
 
     async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
         async with ConnectionTaskGroup() as task_group:
@@ -141,6 +143,13 @@ class LimitEnforcingTcpServer(TCPServer):
         """Close the connection after a timeout."""
         self._read_scope.cancel()
 
+    def maybe_evict(self) -> bool:
+        """Close an idle connection in favor of a new one, unless a request has just arrived. Return whether it
+        closes."""
+        if closes := self._stream.is_idle():
+            self._scope.cancel()
+        return closes
+
     async def protocol_send(self, event: Event) -> None:
         """Send data, close the connection or update the idle timeout, as the HTTP protocol requests.
 
@@ -157,6 +166,9 @@ class LimitEnforcingTcpServer(TCPServer):
                     await self._protocol.handle(Closed())
             case Updated():
                 self._idle = event.idle
+                self._connections.idle.pop(self, None)
+                if event.idle:
+                    self._connections.idle[self] = trio.current_time()
                 self._head_deadline = None
                 self._read_scope.deadline = (
                     trio.current_time() + self._connections.limits.keep_alive_s if event.idle else math.inf

@@ -14,7 +14,13 @@ import msgspec
 import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
 
-from api.runtime.admission.request_slots import UNTHROTTLED_BYTES, AdmissionTicket, RequestSlots, current_ticket
+from api.runtime.admission.request_slots import (
+    SLOW_AFTER_S,
+    UNTHROTTLED_BYTES,
+    AdmissionTicket,
+    RequestSlots,
+    current_ticket,
+)
 from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import (
     NO_BODY,
@@ -32,7 +38,7 @@ from api.runtime.server.forwarded import Origin, TrustedProxies
 from api.runtime.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import BACKGROUND_CALLER, current_caller
-from cluster.limits import Limits
+from cluster.limits import SLOW_UPLOAD_BYTES_PER_S, Limits
 from cluster.log import get_logger
 
 if TYPE_CHECKING:
@@ -72,14 +78,14 @@ class TimeLimitedRequestBody:
     closes early, and Unavailable (SlowDown) if the request exceeds a limit.
     """
 
-    __slots__ = ("_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
+    __slots__ = ("_began", "_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
 
     def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters, ticket: AdmissionTicket) -> None:
         self._ticket = ticket
         self._counters = counters
         self._exchange = exchange
         self._limits = limits
-        self._waited = 0.0
+        self._began = self._waited = 0.0
         self._received = 0
         self.total = 0
 
@@ -92,12 +98,16 @@ class TimeLimitedRequestBody:
             await ticket.admit()
         while not exchange.body_read:
             began, idle_s = exchange.now(), self._limits.body_idle_s
+            self._began = self._began or began
+            ticket.places.receiving[ticket] = self._began + SLOW_AFTER_S + self.total / SLOW_UPLOAD_BYTES_PER_S
             try:
                 data = await exchange.receive(began + idle_s)
             except trio.TooSlowError:
                 raise _request_timeout_error(
                     f"the client sent no data of the request body for {idle_s:g} s", {"body_idle_s": idle_s}
                 ) from None
+            if exchange.body_read:
+                del ticket.places.receiving[ticket]
             if data is None:
                 raise Refused(
                     "IncompleteBody", f"the connection closed after only {self.total} bytes of the request body"
@@ -217,7 +227,9 @@ class ObjectPort:
             _log.exception("handler_failed", request_id=request_id)
             await self._send_error_response(reply, _internal_error())
         finally:
+            self.request_slots.receiving.pop(ticket, None)
             if ticket.has_place:
+                self.request_slots.slow_uploads -= {ticket}
                 self.request_slots.slots.release(ticket.caller)
             ticket.release_large_document_slot()
             current_ticket.set(None)

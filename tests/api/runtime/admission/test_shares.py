@@ -1,5 +1,6 @@
 """A busy caller leaves places, connections, buffers and rounds of the event loop to the others."""
 
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
@@ -12,6 +13,7 @@ from api.runtime.admission.time_sharing import TURNS_PER_ROUND
 from chaos.harness.http_client import Connection
 from cluster.fairness import current_caller
 from cluster.limits import CHUNK_BYTES, MIB, Limits
+from tests.api.runtime.server.local_server import read_answer
 from tests.api.served_cluster import served
 from tests.api.users import ANN, ANN_SECRET, BOB, add_ann_and_bob, cluster_of_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
@@ -22,6 +24,44 @@ from tests.steady import skipping_idle_time
 def fill(slots, caller):
     while slots.acquire_nowait(caller):
         pass
+
+
+class Crowd:
+    """Connections of Ann and the root user, with uploads that wait for their only byte."""
+
+    def __init__(self, cluster, root):
+        self.slots = cluster.apps.object.port.request_slots
+        self._root, self._connections, self._uploads = root, [], []
+
+    def connect(self, *, ann=False):
+        access = replace(self._root, access_key="ANNKEY", secret_key=ANN_SECRET) if ann else self._root
+        self._connections.append(Connection(access))
+        return self._connections[-1]
+
+    async def begin_upload(self, connection):
+        self._uploads.append(stream := await connection._connect())
+        head = f"PUT /buckets/crowd/objects/{len(self._uploads)} HTTP/1.1\r\n{connection._head}Content-Length: 1"
+        await stream.send_all(head.encode() + b"\r\n\r\n")
+        await until(lambda: len(self.slots.receiving) == len(self._uploads))
+
+    async def finish(self):
+        """Complete the uploads and close all connections. Return whether all uploads succeeded."""
+        statuses = []
+        while self._uploads:
+            await self._uploads[-1].send_all(b"x")
+            statuses.append((await read_answer(self._uploads.pop())).status)
+        for one in self._connections:
+            one.close_nowait()
+        await until(lambda: not self.slots.connections)
+        return {*statuses} <= {200, 201}
+
+
+@asynccontextmanager
+async def crowded(**changed):
+    limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, **changed)
+    async with cluster_of_ann_and_bob(chunkds=1, limits=limits) as cluster, served(cluster) as root:
+        assert (await cluster.call("PUT", "/buckets/crowd", key=ANN)).status == 201
+        yield Crowd(cluster, root)
 
 
 async def test_only_the_user_with_most_places_waits_and_its_wait_ends():
@@ -81,19 +121,33 @@ async def test_look_ups_of_unknown_keys_are_limited_and_known_users_pass(monkeyp
 
 
 @pytest.mark.parametrize("cap", ["connections_max", "connections_per_address_max"])
-async def test_a_user_cannot_keep_all_connections(cap):
-    limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, **{cap: 18})
-    async with running_cluster(chunkds=1, limits=limits) as cluster, served(cluster) as root:
-        await add_ann_and_bob(cluster)
-        ann = replace(root, access_key="ANNKEY", secret_key=ANN_SECRET)
+async def test_a_user_cannot_keep_all_connections_busy_and_health_checks_always_pass(cap):
+    async with crowded(**{cap: 18}) as crowd:
         for _ in range(2):
-            connections = [Connection(access) for access in [ann] * 17 + [root]]
-            found = [await one.request("GET", "/buckets") for one in connections]
-            for one in connections:
-                one.close_nowait()
-            assert [one.status for one in found] == [200] * 16 + [503, 200]
-            assert found[16].headers["connection"] == "close"
-            await until(lambda: not cluster.apps.connections.open)
+            connections = [crowd.connect(ann=True) for _ in range(17)]
+            assert [(await one.request("GET", "/buckets")).status for one in connections] == [200] * 17
+            for one in connections[:16]:
+                await crowd.begin_upload(one)
+            refusal = await connections[16].request("PUT", "/buckets/crowd/objects/a", body=b"x")
+            assert (refusal.status, refusal.headers["connection"]) == (503, "close")
+            assert (await crowd.connect(ann=True).request("GET", "/buckets")).status == 200
+            for _ in range(2):
+                await crowd.begin_upload(crowd.connect())
+            assert (await crowd.connect().request("GET", "/buckets")).status == 503
+            assert (await crowd.connect().request("GET", "/minio/health/live")).status == 200
+            assert await crowd.finish()
+
+
+async def test_slow_uploads_leave_the_request_slots_to_others(monkeypatch):
+    monkeypatch.setattr("api.runtime.server.port.SLOW_AFTER_S", -1)
+    monkeypatch.setattr("api.runtime.admission.request_slots.SLOW_AFTER_S", 0)
+    async with crowded(requests_in_flight_max=2) as crowd:
+        for _ in range(5):
+            await crowd.begin_upload(crowd.connect())
+        assert (await crowd.connect().request("GET", "/buckets")).status == 200
+        assert await crowd.finish()
+        assert not crowd.slots.slow_uploads
+        assert not crowd.slots.receiving
 
 
 @pytest.mark.parametrize("size", [SMALL_BYTES, CHUNK_BYTES])

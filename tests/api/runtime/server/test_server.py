@@ -181,6 +181,31 @@ async def test_a_client_that_goes_away_in_its_body_is_told_apart_from_one_that_e
 
 
 @BOTH
+@pytest.mark.parametrize("cap", ["connections_max", "connections_per_address_max"])
+@pytest.mark.parametrize("sent", [b"", b"GET /obj", GET + b"\r\n"])
+async def test_the_oldest_idle_connection_is_closed_for_a_new_one(by, cap, sent, monkeypatch) -> None:
+    monkeypatch.setattr("api.runtime.server.connection_limits._SETTLED_S", 0)
+    async with (
+        edge(server=by, **{cap: 3}) as server,
+        await server.connect() as busy,
+        await server.connect() as newer,
+        await server.connect() as oldest,
+    ):
+        await busy.send_all(chunked(b""))
+        await oldest.send_all(sent)
+        if sent.endswith(b"\n"):
+            await read_answer(oldest)
+        await until(lambda: len(server.connections.open) == 3 and len(server.connections.idle) == 2)
+        await newer.send_all(GET + b"\r\n")
+        await read_answer(newer)
+        assert (await server.say(GET + b"Connection: close\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
+        assert await read_to_end(oldest) == b""
+        for stream, rest in ((newer, GET + b"\r\n"), (busy, b"0\r\n\r\n")):
+            await stream.send_all(rest)
+            assert (await read_answer(stream)).status == 200
+
+
+@BOTH
 async def test_connections_over_the_cap_get_503(by: ServerKind, capsys: pytest.CaptureFixture[str]) -> None:
     async with (
         edge(server=by, connections_max=2) as server,
@@ -188,9 +213,9 @@ async def test_connections_over_the_cap_get_503(by: ServerKind, capsys: pytest.C
         await server.connect() as two,
     ):
         for stream in (one, two):
-            await stream.send_all(GET + b"\r\n")
-            await read_answer(stream)
-        answer = await server.say(b"")
+            await stream.send_all(chunked(b""))
+        await until(lambda: len(server.seen) == 2)
+        answer = await server.say(GET + b"\r\n")
         assert answer.startswith(b"HTTP/1.1 503 ")
         assert b'"connections_max":2' in answer
         head, _, body = answer.partition(b"\r\n\r\n")
@@ -203,9 +228,9 @@ async def test_connections_over_the_cap_get_503(by: ServerKind, capsys: pytest.C
 @BOTH
 async def test_connections_of_one_address_over_its_cap_get_503_and_others_are_served(by: ServerKind) -> None:
     async with edge(server=by, connections_per_address_max=1) as server, await server.connect() as one:
-        await one.send_all(GET + b"\r\n")
-        await read_answer(one)
-        assert (await server.say(b"")).startswith(b"HTTP/1.1 503 ")
+        await one.send_all(chunked(b""))
+        await until(lambda: server.seen)
+        assert (await server.say(GET + b"\r\n")).startswith(b"HTTP/1.1 503 ")
         async with await server.connect("127.0.7.7") as other:
             await other.send_all(GET + b"\r\n")
             assert (await read_answer(other))[0] == 200
