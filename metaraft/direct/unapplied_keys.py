@@ -56,4 +56,5 @@ class UnappliedKeys:
         if index < self._forgotten:
             return ALL_KEYS
         newer = takewhile(lambda entry: entry[0] > index, reversed(self._kept))
-        return reduce(or_, (keys for _, keys in newer), self.keys)
+        unapplied = [keys for proposed, keys in self._by_index.items() if proposed > index]
+        return reduce(or_, [*unapplied, *(keys for _, keys in newer)], 0)

@@ -108,7 +108,7 @@ class DirectReads:
         """
         self._callers.refuse_chunk_daemons(request)
         queries = request.decode_body(_decode_queries)
-        notice = self._encode_raft_state(ready_loop, ready_loop.applier.applied)
+        notice = self._encode_raft_state(ready_loop, ready_loop.applier.readable)
         answers: list[Answer] = []
         bytes_left, stop = self._answer_bytes_max, time.perf_counter() + SERVE_TIME_SLICE_S
         with suppress(TrilithError, OSError, MayBlock):
@@ -129,7 +129,7 @@ class DirectReads:
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decode_body(_decode_read_at)
         with suppress(TrilithError, OSError):
-            if self._had_leader and self._store.applied >= index:
+            if self._had_leader and self._store.readable >= index:
                 return (await self._store.read(self._store.run_query_with_reader, query)).encoded
         return b""
 
@@ -148,7 +148,7 @@ class DirectReads:
         with trio.move_on_after(CATCH_UP_TIMEOUT_S):
             await ready_loop.applier.wait_until_index_applied(index)
         with suppress(TrilithError, OSError):
-            if self._had_leader and ready_loop.applier.applied >= index:
+            if self._had_leader and ready_loop.applier.readable >= index:
                 return query and encode((await self._store.read(self._store.run_query_with_reader, query))[:3])
         raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 

@@ -34,7 +34,7 @@ from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Peer, Reply, Request, ResponseBatcher, Service
 from cluster.tasks import in_thread, move_on_after_unfrozen_time
 from cluster.tracing.spans import open_exporter, wrap_service_with_tracing
-from cluster.volumes import volume_of_folder
+from cluster.volumes import is_on_spinning_drive, volume_of_folder
 from cluster.work_folder import server_folders
 from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
@@ -187,6 +187,7 @@ class Member:
             self.journal.verify_segments_from_index(self.store.applied)
             opened.pop_all()
         self._volume = volume_of_folder(self._directory)
+        self._spins = not self._is_on_ssd and is_on_spinning_drive(self._directory)
         self._space = DriveSpace.measure(self._directory)
         self._snapshot_bytes = 0  # free space that the member needs before it can fetch a snapshot
         self._is_stuck = False  # True if entries or a snapshot did not fit on the drive
@@ -455,6 +456,7 @@ class Member:
             if not self._has_quorum() or self._reports.growth_refusal is not None:
                 record_activity()
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._build_health_report()
+            ready_loop.is_on_hard_drive = self._spins or ready_loop.journal_sync_times.suggests_hard_drive
             self._divergence.set_majority_slots(status.membership.quorum_slots)
             self._divergence.add_row_checksums(self._node.slot, report.points, trio.current_time())
             if ready_loop.is_leader:

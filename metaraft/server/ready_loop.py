@@ -30,7 +30,7 @@ from cluster.idle import is_idle, record_activity, record_drive_use
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
-from cluster.waits import TypicalSyncTimes
+from cluster.waits import SyncTimes, TypicalSyncTimes
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import filter_messages_that_fit, journal_bytes_needed
 from metaraft.journal.records import RECORD_BYTES
@@ -53,6 +53,10 @@ from metaraft.storage.sync_watch import SlowSyncMonitor
 IDLE_MARK_DELAY_S = 0.04
 """The time without writes after which the journal gets a MARK record, which proves that its last batch was synced. The
 record must be written within 50 ms."""
+
+HDD_IDLE_MARK_DELAY_S = 0.25
+"""The same delay on a hard drive. It is longer than the storing of a chunk, so that a client which writes one object
+after another does not wait for an additional sync each time."""
 
 SLOW_SYNC_MEMORY_S = 20.0
 """How long a member remembers and reports a slow disk sync, because more slow syncs are likely after the first."""
@@ -147,6 +151,8 @@ class ReadyLoop:
           connections, so no sync blocks the event loop while `is_sending` returns True.
         * `flush_responses` is called between two steps of one `step_nowait`.
         """
+        self.is_on_hard_drive = False
+        """Whether the member's drive has to seek, so that syncs should be rare. The member keeps this up to date."""
         self._flush_responses = flush_responses
         self._is_stepping = False  # True while `step_nowait` is running
         self._watch = SlowSyncMonitor(timings.heartbeat_s, self._on_slow_sync)
@@ -177,6 +183,7 @@ class ReadyLoop:
             on_full=self._on_database_commit_stuck,
             proposed=self.commits.batch_at,
             readers=database.readers,
+            is_on_hard_drive=lambda: self.is_on_hard_drive,
         )
         self._is_only_voter = core.status.membership.majority == 1
         self._thread = DriveThread()
@@ -226,6 +233,10 @@ class ReadyLoop:
         """The typical sync time of this member's disk: that of the journal or that of the database, whichever is
         longer."""
         return max(self._latency.times.typical_durations(), self.applier.latency.times.typical_durations())
+
+    @property
+    def journal_sync_times(self) -> SyncTimes:
+        return self._latency.times
 
     @property
     def longest_recent_sync_s(self) -> float:
@@ -477,7 +488,9 @@ class ReadyLoop:
         """Finish a step of the Raft loop without awaiting. Return False if it needs a disk sync that is too slow to run
         on the event loop."""
         if ready.sync:
-            self._mark_due_at = trio.current_time() + IDLE_MARK_DELAY_S
+            self._mark_due_at = trio.current_time() + (
+                HDD_IDLE_MARK_DELAY_S if self.is_on_hard_drive else IDLE_MARK_DELAY_S
+            )
             if not (self._latency.is_fast and self._may_sync_on_event_loop()):
                 return False
             if not self._is_only_voter:
@@ -611,11 +624,13 @@ class ReadyLoop:
         )
 
     def _answer_reads_for_time_slice(self) -> bool:
-        is_stuck = self._is_database_stuck and self.reads.has_confirmed_reads
+        is_stuck = (
+            self._is_database_stuck and self.reads.has_confirmed_reads and self.applier.readable < self.applier.commit
+        )
         if is_stuck and self._journal.estimate_bytes_after_index(self.applier.applied) <= PREVIEW_BYTES_MAX:
             # Run under the monitor for slow syncs, because this call may block on uncached pages.
             return self._watch.call(self._answer_reads_from_memory_overlay)
-        reads, applied = self.reads, self.applier.applied
+        reads, applied = self.reads, self.applier.readable
         more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())
         for read in reads.cold:
             self._nursery.start_soon(self._answer_read_in_thread, read, applied)

@@ -8,9 +8,12 @@
   stays open for a moment (`TRANSACTION_OPEN_S`) to take in the following slices. A query ends the transaction
   immediately. On the event loop, `advance_commit_index` executes these slices itself, because a task switch costs more
   than a command.
+* On a hard drive, a commit needs a seek for each changed page. So the transaction of each member stays open for
+  seconds, and its commit is a **checkpoint**. Queries do not end it: they see each slice as soon as it is executed
+  (`metaraft.rows.uncommitted`). An administrative command ends it, so that all parts of the member see that command.
 * A result is reported as soon as its slice is executed, before the database's own sync. This is safe because the entry
-  is durable in the journals of a majority, and has the same result wherever and whenever it is executed. Reads wait for
-  the end of the transaction.
+  is durable in the journals of a majority, and has the same result wherever and whenever it is executed. Reads wait
+  until the entry is `readable`.
 * The Ready loop never waits for a slow disk. It passes on only the commit index. Entries are read from the journal, so
   a backlog takes no memory.
 * If no client is waiting for a result, a short delay gathers more entries into one slice, which saves fsyncs.
@@ -87,6 +90,22 @@ LARGE_TRANSACTION_BYTES_MIN = 32 * 1024
 """The transaction size, in bytes of entries, from which the leader commits in a thread, so that it can propose more
 entries meanwhile."""
 
+CHECKPOINT_INTERVAL_S = 5.0
+"""How long a transaction on a hard drive stays open at most. A backup waits this long for the latest writes."""
+
+CHECKPOINT_IDLE_S = 0.5
+"""A pause of this length between two entries causes a checkpoint, because the drive has time for it."""
+
+CHECKPOINT_DURATION_S = 0.5
+"""The duration that a checkpoint should not exceed, because writes wait for it."""
+
+CHECKPOINT_ROWS_MIN, CHECKPOINT_ROWS_MAX = 256, 4096
+"""The range of the number of changed rows that causes a checkpoint. The number adapts to `CHECKPOINT_DURATION_S`: the
+rows of a large database share few pages."""
+
+CHECKPOINT_BYTES_MAX = 4 * SLICE_BYTES_MAX
+"""The size of the executed entries that causes a checkpoint. It bounds the memory for uncommitted rows."""
+
 FULL_DISK_RETRY_S = 1.0
 """How long the apply loop waits before it retries on a full disk. The member preallocates space at the same
 interval."""
@@ -145,6 +164,9 @@ class Database(Protocol):
         Call `commit` afterwards, in the same thread. Raises OSError if the drive fails. If the disk was full
         (`cluster.disk.DISK_FULL_ERRNOS`), the entire transaction is rolled back.
         """
+
+    def publish(self) -> int:
+        """Make the open transaction visible to queries, and return how many rows it has changed."""
 
     def begin_in_thread(self) -> DriveThread:
         """Begin a transaction for `execute`, and return the thread in which its `commit` must run."""
@@ -211,10 +233,20 @@ def _classify_entries_to_apply(entries: Sequence[Entry], size: int) -> _ApplyWor
     return _ApplyWorkKind.MANY_OBJECT_WRITES if work is _ApplyWorkKind.OBJECT_WRITES else _ApplyWorkKind.HEAVY
 
 
+def _can_wait_for_checkpoint(entries: Sequence[Entry]) -> bool:
+    """Return whether the entries have only frequent commands. Any other entry suspends all direct reads until it is
+    committed, and may change the feature level or the membership."""
+    return all(
+        isinstance(entry, DecodedEntry) and all(one.command.changed_keys is not None for one in entry.batch.envelopes)
+        for entry in entries
+    )
+
+
 class Applier:
     """The loop that applies a member's committed log entries to its database.
 
-    It calls `on_executed` for each group of entries, and `on_applied` after each transaction, both on the event loop.
+    It calls `on_executed` for each group of entries, and `on_applied` when `applied` or `readable` has advanced, both
+    on the event loop.
     """
 
     def __init__(
@@ -233,10 +265,11 @@ class Applier:
         is_alone: Callable[[], bool] = lambda: False,
         on_full: Callable[[], None] = lambda: None,
         proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
+        is_on_hard_drive: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the apply loop with its callbacks.
 
-        * `on_executed` gets the results of a slice before its transaction ends. `on_applied` is called after the end.
+        * `on_executed` gets the results of a slice before its transaction ends.
         * `has_space` returns whether there is plenty of preallocated space, not counting what an open transaction
           needs.
         * `is_awaited` returns whether a client is waiting for an entry up to an index. If not, `on_executed` gets no
@@ -247,7 +280,10 @@ class Applier:
         * `is_alone` returns whether this member is the only voter, which commits in a thread.
         * `on_full` is called while no entry fits on the disk.
         * `proposed` returns the batch with a given index and term, if it is already decoded.
+        * `is_on_hard_drive` returns whether transactions should stay open until a checkpoint.
         """
+        self._is_on_hard_drive = is_on_hard_drive
+        self._checkpoint_rows = CHECKPOINT_ROWS_MAX
         self._proposed = proposed
         self._open: _Transaction | None = None  # the event loop's transaction, while it stays open for more entries
         self._is_alone = is_alone
@@ -282,6 +318,8 @@ class Applier:
         """The commit index: the highest log index that may be applied."""
         self.applied = database.applied
         """The highest log index whose transaction has been committed to the database."""
+        self.readable = database.applied
+        """The highest log index whose effects the member's queries see. It is at least `applied`."""
 
     def advance_commit_index(self, index: int) -> None:
         """Advance the commit index to `index`. This may execute entries and call `on_executed` before it returns."""
@@ -313,11 +351,11 @@ class Applier:
             self._wake_apply_loop()
 
     async def wait_until_index_applied(self, index: int) -> None:
-        """Wait until the entries up to `index` are applied, and skip their batching delay.
+        """Wait until the entries up to `index` are readable, and skip their batching delay.
 
         Returns immediately if too many entries are still missing.
         """
-        while self.applied < index <= self.applied + SLICE_ENTRIES_MAX:
+        while self.readable < index <= self.readable + SLICE_ENTRIES_MAX:
             self.apply_entries_without_delay(index)
             self.record_pending_read(index)
             await self._awaiting.park()
@@ -326,6 +364,7 @@ class Applier:
     async def paused(self) -> AsyncIterator[None]:
         """Pause applying: wait for the open transaction to end, and begin no new one until the context exits."""
         self._resumed = resumed = trio.Event()
+        self._wake_apply_loop()
         try:
             # Polls for the end of the transaction, because setting an event would slow down every transaction.
             while self._is_in_slice:  # noqa: ASYNC110
@@ -385,7 +424,9 @@ class Applier:
         entries, size, work = self._read_entries_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
         stays_open = work in _STAYING_OPEN and self._may_keep_transaction_open()
-        if work in _IN_THREAD or self._pages.is_cold or not (self.latency.is_fast and self._may_block()):
+        if self.readable == self.applied and self._is_on_hard_drive():  # the two differ after a failed checkpoint
+            await self._apply_until_checkpoint(entries, transaction)
+        elif work in _IN_THREAD or self._pages.is_cold or not (self.latency.is_fast and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
             report = partial(on_loop, self._report_results)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
@@ -412,9 +453,68 @@ class Applier:
         if self._disk_full:
             self._disk_full = False
             _log.info("apply_resumed", applied=self.applied)
+        self._advance_readable(self.applied)
+
+    def _advance_readable(self, index: int) -> None:
+        self.readable = max(self.readable, index)
         self._on_applied()
         if self._awaiting:
             self._awaiting.unpark_all()
+
+    async def _apply_until_checkpoint(self, entries: Sequence[Entry], transaction: _Transaction) -> None:
+        """Execute the entries and those that follow in one transaction, and commit it when a checkpoint is due.
+
+        A cancellation also commits, so that the database of a stopped member is complete.
+        """
+        due_at = trio.current_time() + CHECKPOINT_INTERVAL_S
+        thread = await in_thread(self._database.begin_in_thread)
+        while True:
+            with trio.CancelScope(shield=True):
+                results, rows = await in_thread(self._execute_and_publish, entries)
+            self._report_results(entries, results)
+            if rows is None:
+                break
+            self._advance_readable(transaction.last)
+            if rows >= self._checkpoint_rows or transaction.size >= CHECKPOINT_BYTES_MAX or not self._has_space():
+                break
+            try:
+                if not await self._wait_for_entries_after(transaction.last, due_at):
+                    break
+            except trio.Cancelled:
+                await self._checkpoint(thread, rows)
+                raise
+            entries, size, _ = self._read_entries_after(transaction.last)
+            transaction.last = entries[-1].index
+            transaction.size += size
+        await self._checkpoint(thread, rows or 0)
+
+    def _execute_and_publish(self, entries: Sequence[Entry]) -> tuple[list[list[bytes]], int | None]:
+        """Execute the entries, and return their results and the number of rows that wait for the checkpoint. The number
+        is None if the checkpoint must follow immediately."""
+        results = self._execute_in_thread(entries := _decode_entries(entries))
+        can_wait = self._entries_max == SLICE_ENTRIES_MAX and _can_wait_for_checkpoint(entries)
+        return results, self._database.publish() if can_wait else None
+
+    async def _wait_for_entries_after(self, index: int, due_at: float) -> bool:
+        """Wait until Raft has committed an entry after `index`. Return False if it is time for a checkpoint instead."""
+        with trio.move_on_at(min(due_at, trio.current_time() + CHECKPOINT_IDLE_S)):
+            await trio.lowlevel.checkpoint_if_cancelled()
+            while self._resumed is None:
+                if self.commit > index:
+                    return True
+                self._committed = trio.Event()
+                await self._committed.wait()
+        return False
+
+    async def _checkpoint(self, thread: DriveThread, rows: int) -> None:
+        began = trio.current_time()
+        with trio.CancelScope(shield=True):
+            await in_thread(thread.call, self._commit)
+        took_s = trio.current_time() - began
+        if took_s > CHECKPOINT_DURATION_S:
+            self._checkpoint_rows = max(CHECKPOINT_ROWS_MIN, min(rows, self._checkpoint_rows) // 2)
+        elif took_s < CHECKPOINT_DURATION_S / 2 and rows >= self._checkpoint_rows:
+            self._checkpoint_rows = min(CHECKPOINT_ROWS_MAX, 2 * self._checkpoint_rows)
 
     async def _keep_transaction_open(self, transaction: _Transaction, seconds: float) -> None:
         """Keep the database transaction open so that `advance_commit_index` can add log entries to it.

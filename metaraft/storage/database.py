@@ -8,6 +8,8 @@
 * The database uses engine 1 of py-lmdb (`lib_version=1`), which allows keys of up to 1,978 bytes. The map has a fixed
   size, which uses only address space.
 * Readers never wait for the writer. A query is one read transaction, without an await in it.
+* Queries also see the entries of an open transaction once `publish` has been called. They keep seeing them even if that
+  transaction fails, until a later one commits them.
 * On a full disk, `execute` or `commit` raises OSError (`cluster.disk.DISK_FULL_ERRNOS`) and nothing is changed, because
   LMDB writes new pages before the page that refers to them. Both can be repeated once there is space. A full map is
   treated as a full disk.
@@ -54,6 +56,7 @@ from metaraft.rows.lmdb import (
 from metaraft.rows.lock_table import create_lock_table, folder_with_lock_table
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.rows.tree import GapVerifier, Tree
+from metaraft.rows.uncommitted import UncommittedRows
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
@@ -126,6 +129,8 @@ class _OpenTransaction(msgspec.Struct):
     term: int
     points: list[SetHashAtIndex]
     landmarks: tuple[Landmark, ...]
+    published: int = 0
+    """The number of `rows.changes` that queries can see."""
 
 
 class _CurrentRows:
@@ -150,6 +155,7 @@ class Store:
 
     _open: _OpenTransaction | None = None  # the transaction that is executed but not committed yet
     _is_in_thread = False  # True if the write transaction belongs to `_thread`
+    _uncommitted: UncommittedRows | None = None
 
     lock_table: int | None = None
     """The file descriptor of LMDB's lock table, which other processes need to read the database
@@ -190,7 +196,7 @@ class Store:
         self._applied_at = time.monotonic()
         applied = self._load_state_machine()
         self.applied = applied.index
-        """Index of the last entry whose effects are visible to readers."""
+        """Index of the last entry whose transaction is committed."""
         self._term = applied.term
         self.acknowledged = applied.acknowledged
         """The index of a log entry that all voters have acknowledged. The member advances it, and each commit stores
@@ -370,8 +376,8 @@ class Store:
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Execute committed entries in a new or the open transaction, and return each entry's encoded command results.
 
-        Blocks. Readers see no effect before `commit`, which must follow in the same thread. Entries at or below
-        `applied` are skipped and have no results. The other entries must follow `applied` without a gap.
+        Blocks. Readers see no effect before `publish` or `commit`. The commit must follow in the same thread. Entries
+        at or below `applied` are skipped and have no results. The other entries must follow `applied` without a gap.
 
         Raises UnknownMeaning if a later release wrote an entry, Corrupt (RowRot, StoreRot) if the database is damaged,
         and OSError if the drive fails. The process must then exit, unless the disk was only full.
@@ -410,6 +416,31 @@ class Store:
             self._machine.flush()
             begun.points.append(SetHashAtIndex(entry.index, set_hash_to_bytes(begun.rows.set_hash)))
         return results
+
+    def publish(self) -> int:
+        """Make the open transaction visible to this process's queries, and return how many rows it has changed.
+
+        All entries that an earlier transaction has published must be committed. Raises the same errors as `execute`.
+        """
+        assert self._open is not None, "publish was called without an open transaction"
+        begun, self._open = self._open, None
+        try:
+            self._machine.flush()
+            changes = {key: begun.rows.get(key) for key, _ in begun.rows.changes[begun.published :]}
+        except BaseException:
+            with self._disable_writes_on_error():
+                self._abort_transaction(begun.txn)
+                raise
+        self._open, begun.published = begun, len(begun.rows.changes)
+        self._uncommitted = (self._uncommitted or UncommittedRows(0, {}, ())).updated(begun.applied, changes)
+        self._applied_at, self.changes = time.monotonic(), self._machine.changes
+        self.hash_points, begun.points = (*self.hash_points, *begun.points)[-HASH_POINTS_PER_REPORT:], []
+        return len(self._uncommitted.keys)
+
+    @property
+    def readable(self) -> int:
+        """The index of the last entry whose effects queries see."""
+        return self.applied if (uncommitted := self._uncommitted) is None else uncommitted.executed
 
     def begin_in_thread(self) -> DriveThread:
         """Begin a transaction for `execute`, and return the thread in which its `commit` must run.
@@ -470,6 +501,8 @@ class Store:
         self.hash_points = (*self.hash_points, *done.points)[-HASH_POINTS_PER_REPORT:]
         self._refresh_cached_state()
         self.applied = done.applied
+        if self._uncommitted is not None and self._uncommitted.executed <= done.applied:
+            self._uncommitted = None
         self._failed = self.is_map_full = False
 
     def _refresh_cached_state(self) -> None:
@@ -488,7 +521,7 @@ class Store:
             self._has_new_members = False
 
     def run_query(self, query: bytes) -> QueryAnswer:
-        """Run an encoded `QueryRequest` in one read transaction. Blocks on the disk, but never waits for `apply`.
+        """Run an encoded `QueryRequest` on the committed rows. Blocks on the disk, but never waits for `apply`.
 
         Raises Refused (BadQuery) for an invalid query, Corrupt (RowRot, StoreRot) if the database is damaged, and
         OSError if the drive fails.
@@ -502,6 +535,8 @@ class Store:
         Raises MayBlock if the query might have to wait for the disk, and the same errors as `run_query`.
         """
         try:
+            if (uncommitted := self._uncommitted) is not None:
+                return self.readers.read_nowait(_including(uncommitted, self.run_query_with_reader), query)
             return self.readers.read_nowait(self.run_query_with_reader, query)
         except lmdb.Error as error:
             raise convert_lmdb_error(error, self._directory) from error
@@ -511,10 +546,11 @@ class Store:
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
         """
+        read_current = read if (uncommitted := self._uncommitted) is None else _including(uncommitted, read)
         with translate_lmdb_errors(self._directory):
             with contextlib.suppress(MayBlock):
-                return self.readers.read_nowait(read, *arguments)
-            return await self.readers.read_in_thread(read, *arguments)
+                return self.readers.read_nowait(read_current, *arguments)
+            return await self.readers.read_in_thread(read_current, *arguments)
 
     def run_query_with_reader(self, rows: Reader, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` with the given reader of this database's rows."""
@@ -532,7 +568,7 @@ class Store:
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:
-        """Open a read transaction for the duration of the context, and yield a reader of the current rows. Keep it
+        """Open a read transaction for the duration of the context, and yield a reader of the committed rows. Keep it
         short."""
         with self._track_open_reader() as tree:
             txn, gaps = tree.begin()
@@ -621,6 +657,18 @@ class Store:
     @property
     def directory(self) -> Path:
         return self._directory
+
+
+def _including[*A, T](
+    uncommitted: UncommittedRows, read: Callable[[Reader, *A], T]
+) -> Callable[[GapVerifyingReader, *A], T]:
+    """Wrap `read`, so that it also sees the uncommitted rows, unless a commit has overtaken them."""
+
+    def read_with_uncommitted(rows: GapVerifyingReader, *arguments: *A) -> T:
+        is_older = inspect.read_applied_index_row(rows).index < uncommitted.executed
+        return read(uncommitted.on_top_of(rows) if is_older else rows, *arguments)
+
+    return read_with_uncommitted
 
 
 def _initialize_rows(
