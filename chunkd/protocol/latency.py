@@ -35,7 +35,8 @@ class LatencyEstimate:
 
     def expected_wait_s(self, now: float) -> float:
         """Return the expected time to first byte of an additional read, in seconds."""
-        return (1 + self.in_flight) * max(self.first_byte_s(now), _LATENCY_MIN_S)
+        decayed_s = self._first_byte_s * exp2((self._at - now) / _HALF_LIFE_S)  # `first_byte_s`, inlined for speed
+        return (1 + self.in_flight) * max(decayed_s, _LATENCY_MIN_S)
 
     def first_byte_s(self, now: float) -> float:
         """Return the average time to first byte, decayed to the time `now`."""

@@ -53,6 +53,7 @@ from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
+from cluster.placement import ONE_CACHE_BYTES_MIN
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, ErasureCoded, Inline, Part, Parts, Version
@@ -279,9 +280,9 @@ class Reader:
         if segment.frames is not None or isinstance(segment.scheme, ErasureCoded):
             return None
         holders = page.holders.get(segment.chunk_id, ())
-        preferred = (
-            self._nodes.disk_caching_chunk(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
-        )
+        preferred = None
+        if len(holders) > 1 and segment.chunk_bytes >= ONE_CACHE_BYTES_MIN:
+            preferred = self._nodes.disk_caching_chunk(segment.chunk_id, segment.chunk_bytes, holders)
         order = self._nodes.candidate_daemons_for_read(holders, preferred)
         return order[0] if order else None
 

@@ -20,7 +20,7 @@ CALLS_MAX = {
     ("PUT", 65536): 630,
     ("GET", 65536): 312,
 }
-"""By method and size of the object. Each limit is 3 to 5 % above the usual count."""
+"""By method and size of the object. Each limit is a few percent above the usual count."""
 
 RETRY_S = 20.0
 """On the steady clock. Direct reads pause for a second after each stall of the machine."""
@@ -43,6 +43,8 @@ async def test_small_requests_stay_within_their_python_calls():
         client = Connection(access, s3=True)
         try:
             for (method, size), calls_max in CALLS_MAX.items():
+                if method == "GET":  # each replica adds calls, and the third may be recorded after the PUT has returned
+                    await cluster.wait_for_copies(str(size), 3)
                 calls = await cheapest_request(client, method, size, calls_max)
                 found = f"{method} of {size} bytes makes {calls.total()} calls, and its limit is {calls_max}"
                 assert calls.total() <= calls_max, f"{found}:\n{by_file(calls)}"
