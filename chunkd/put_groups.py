@@ -6,6 +6,9 @@ how many uploads of the put's kind it is running for this disk. A put waits for 
 the others keep the cluster busy. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same
 idea.
 
+A hard drive can only do one sync at a time, so there a put waits for as many uploads as have recently run at
+once.
+
 A group has no task and no timer on the event loop, because those cost more than the group's write. The group's thread
 does the waiting.
 """
@@ -29,6 +32,9 @@ WAIT_S = 0.01
 """How long a group of puts that will share a sync waits for more puts. It stops waiting earlier once it has `PUTS_MAX`
 puts."""
 
+HDD_WAIT_S = 0.03
+"""How long a group on a hard drive waits for more puts. This is less than the sync that the wait can save."""
+
 BYTES_MAX = 4 * MIB
 """A group of puts with this many bytes accepts no additional put, because its writes already take longer than its
 syncs."""
@@ -36,6 +42,10 @@ syncs."""
 UPLOAD_COUNT_TTL_S = 0.05
 """An API process reports with each put how many uploads it is running. That count stays valid for this long after its
 last put."""
+
+PEAK_TTL_S = 0.5
+"""How long the highest number of uploads is remembered. The current number is too low after a group, because its
+clients are all between two requests."""
 
 _log = get_logger("chunkd")
 
@@ -64,6 +74,7 @@ class PutGroups:
         self._guard = threading.Lock()  # protects `_group` and its contents; never held during disk access
         self._group: _PutGroup | None = None
         self._uploads: dict[str, tuple[int, float]] = {}  # API process -> (upload count, expiry time)
+        self._peak, self._peak_until = 0, 0.0
 
     async def put(self, chunk: UnverifiedChunk, seen: int, peer: str, uploads: int) -> None:
         """Store a chunk as part of a group, and wait for the result even if cancelled.
@@ -103,10 +114,15 @@ class PutGroups:
             self._uploads[peer] = uploads, now + UPLOAD_COUNT_TTL_S
         else:
             self._uploads.pop(peer, None)
-        return min(PUTS_MAX, sum(count for count, _ in self._uploads.values()) // 3)
+        running = sum(count for count, _ in self._uploads.values())
+        if not self._store.is_on_hard_drive:
+            return min(PUTS_MAX, running // 3)
+        if running >= self._peak or now > self._peak_until:
+            self._peak, self._peak_until = running, now + PEAK_TTL_S
+        return self._peak
 
     def _write_group(self, group: _PutGroup) -> list[TrilithError | None]:
-        group.filling.acquire(timeout=WAIT_S)
+        group.filling.acquire(timeout=HDD_WAIT_S if self._store.is_on_hard_drive else WAIT_S)
         with self._guard:
             if self._group is group:
                 self._group = None

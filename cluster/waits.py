@@ -87,6 +87,8 @@ class SyncTimes:
 
     def __init__(self) -> None:
         self.last_s = 0.0
+        self.suggests_hard_drive = False
+        """Whether recent syncs took as long as on a hard drive. This detects hard drives below a pool or a share."""
         self._ended_at = 0.0
         self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
 
@@ -98,11 +100,6 @@ class SyncTimes:
         total, processor, drive = map(sorted, zip(*recent, strict=True))
         return TypicalSyncTimes(total[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
 
-    @property
-    def suggests_hard_drive(self) -> bool:
-        """Whether recent syncs took as long as on a hard drive. This detects hard drives below a pool or a share."""
-        return self.typical_durations().drive_s >= _HDD_SYNC_S_MIN
-
     def time_sync(self, sync: Callable[[], None], shares: int = 1) -> None:
         """Call `sync` and record its duration. `shares` is the number of individual syncs that this call replaces."""
         before = _processor_times() if self.last_s > _SLOW_SYNC_S else ()
@@ -112,6 +109,8 @@ class SyncTimes:
         self.last_s = took_s = (ended - began) / shares
         processor_s = (sum(_processor_times() or before) - sum(before)) / shares if before else 0.0
         self._recent.append((took_s, processor_s, max(0.0, took_s - processor_s)))
+        if (took_s - processor_s >= _HDD_SYNC_S_MIN) != self.suggests_hard_drive:
+            self.suggests_hard_drive = self.typical_durations().drive_s >= _HDD_SYNC_S_MIN
 
 
 class TimedDisk(Disk):

@@ -159,11 +159,13 @@ class Store:
         self._try_repair_layout()
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
-        self.packs = Packs(folder, self.record_missing_chunk, self._is_on_hard_drive)
+        self.packs = Packs(folder, self.record_missing_chunk, lambda: self.is_on_hard_drive)
         self.compaction = Compaction(self.packs, timings.compacted_pack_s)
         self._loading.start()
 
-    def _is_on_hard_drive(self) -> bool:
+    @property
+    def is_on_hard_drive(self) -> bool:
+        """Whether the drive has to seek, according to the kernel or else to the duration of its syncs."""
         return self.syncs.suggests_hard_drive if self._spins is None else self._spins
 
     def _empty_temp_folder(self) -> None:
@@ -278,9 +280,7 @@ class Store:
         try:
             self._ensure_space_folders(name[0])
             path = self._layout.temp / f"{next(self._numbers)}-{os.getpid()}"
-            return FileWriter(
-                self._disk, self.health, path, name, length, hashes, preallocates=self._is_on_hard_drive()
-            )
+            return FileWriter(self._disk, self.health, path, name, length, hashes, preallocates=self.is_on_hard_drive)
         except BaseException:
             self._release_bytes(length)
             raise

@@ -44,6 +44,21 @@ async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkey
         assert sorted(await client.delete(ids, 50, deadline=soon())) == [False] * 3 + [True] * 3
 
 
+async def test_all_uploads_share_a_sync_on_a_hard_drive(tmp_path, monkeypatch):
+    monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: True)
+    monkeypatch.setattr(put_groups, "HDD_WAIT_S", 40.0)
+    async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
+        store.packs.record_feature_level(4)
+        await put(client, 1)
+        disk.calls.clear()
+        async with trio.open_nursery() as nursery:
+            for running in range(10):
+                while (await client.status(deadline=soon())).transfers < running:
+                    pass
+                nursery.start_soon(put, client, 10)
+        assert [call for call, _ in disk.calls].count("fdatasync") == 1
+
+
 async def put_large(client, uploads, size, is_shared):
     memory = SharedMemory(size)
     memory[:] = data = random_bytes(size)

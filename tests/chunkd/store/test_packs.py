@@ -1,12 +1,14 @@
 """Small chunks in packs: their cost, damage, the trash, compaction, and the start of a daemon."""
 
 import errno
+import itertools
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import batched, islice
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +20,6 @@ from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, PACKED_BYTES_MAX, PAG
 from chunkd.store.scrub import Scrub
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, KIB, MIB, Limits, Timings
-from cluster.waits import TypicalSyncTimes
 from tests.chunkd.chunk_files import as_chunk, compact, file_of, flip, put, read, set_revision
 from tests.chunkd.daemon import open_disk
 from tests.chunkd.modelled_disk import ModelledDisk, UnsyncedDisk
@@ -568,8 +569,12 @@ def test_only_a_hard_drive_packs_photos_and_only_from_level_7(packed, start_on, 
 
 def test_a_pool_of_hard_drives_is_recognized_by_its_syncs(packed, start_on, tmp_path, monkeypatch):
     store = start_on(spins=None)
-    monkeypatch.setattr(store.syncs, "typical_durations", lambda: TypicalSyncTimes(0.03, 0.0, 0.03))
-    assert not file_of(tmp_path, packed.fill(1, MIB)[0]).exists()
+    monkeypatch.setattr("cluster.waits._processor_times", tuple)
+    for sync_s, syncs, is_packed in ((0.03, 5, False), (0.03, 64, True), (0.001, 5, True), (0.001, 64, False)):
+        monkeypatch.setattr("cluster.waits.time", SimpleNamespace(perf_counter=itertools.count(0, sync_s).__next__))
+        for _ in range(syncs):
+            store.syncs.time_sync(lambda: None)
+        assert file_of(tmp_path, packed.fill(1, MIB)[0]).exists() != is_packed
 
 
 def test_both_pieces_of_a_large_record_are_verified_and_stored(start_on):
