@@ -59,6 +59,9 @@ owner tries to remove another one."""
 UNEQUAL_DRIVES = "unequal-drives"
 """The name of the choice that gives the server's drives different sizes."""
 
+HARD_DRIVES = "hard-drives"
+"""The name of the choice with which members and chunk daemons write as they do on hard drives."""
+
 _DRIVE_CHOICES = GROWTH, REMOVAL, WRONG_REMOVAL, UNEQUAL_DRIVES
 _DRIVE_CHANGES = (GROWTH,), (REMOVAL,), (WRONG_REMOVAL,), (REMOVAL, WRONG_REMOVAL)
 
@@ -76,7 +79,7 @@ _NEED_FOUR_DRIVES = frozenset(
 _NEED_FIXED_DRIVES = frozenset({"older-copy", "forked-copy", "damaged-page", "coded", "compressed", "rewritten"})
 
 CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
-CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,)}
+CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,), HARD_DRIVES: LAYOUTS}
 
 
 class SeedPlan(NamedTuple):
@@ -116,7 +119,7 @@ class SeedRequest(msgspec.Struct, frozen=True):
         """Return the plan of this seed. The seed picks a cluster layout that fits the user's `choices`.
 
         The seed also picks the faults, features and disasters, unless the `choices` name anything other than a layout
-        and the sizes or changes of the drives. Raises ValueError if the `choices` cannot be combined.
+        and the kind, sizes or changes of the drives. Raises ValueError if the `choices` cannot be combined.
         """
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
@@ -126,7 +129,7 @@ class SeedRequest(msgspec.Struct, frozen=True):
         layout = layouts[self.seed % len(layouts)]
 
         def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
-            if {*self.choices} - {layout, *_DRIVE_CHOICES}:
+            if {*self.choices} - {layout, HARD_DRIVES, *_DRIVE_CHOICES}:
                 return [name for name in table if name in self.choices]
             return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
 
@@ -142,6 +145,8 @@ class SeedRequest(msgspec.Struct, frozen=True):
         faults += drives
         if REST in self.choices or (not self.choices and layout == THREE_HOSTS and rng.random() < 0.25):
             faults.append(REST)
+        if HARD_DRIVES in self.choices or (not self.choices and rng.random() < 0.5):
+            faults.append(HARD_DRIVES)
         return SeedPlan(layout, faults, features, disasters)
 
     @property

@@ -58,6 +58,14 @@ HDD_IDLE_MARK_DELAY_S = 0.25
 """The same delay on a hard drive. It is longer than the storing of a chunk, so that a client which writes one object
 after another does not wait for an additional sync each time."""
 
+BURST_COMMANDS_MIN, BURST_MEMORY_S = 4, 0.5
+BURST_WAIT_S = 0.005
+"""How long a leader on a hard drive waits for the rest of a burst of commands, so that they all share one sync.
+
+It waits only if `BURST_COMMANDS_MIN` commands were pending within the last `BURST_MEMORY_S`, so a lone client never
+does.
+"""
+
 SLOW_SYNC_MEMORY_S = 20.0
 """How long a member remembers and reports a slow disk sync, because more slow syncs are likely after the first."""
 
@@ -189,7 +197,7 @@ class ReadyLoop:
         self._thread = DriveThread()
         self._preview: InMemoryPreview | None = None
         self._is_database_stuck = False
-        self._own_slow_until = -inf
+        self._own_slow_until = self._bursts_until = -inf
         self._heard_term = 0  # term of another leader that sent an append while our drive was stalled
         self._core = core
         self._journal = journal
@@ -337,6 +345,10 @@ class ReadyLoop:
         """
         if not (self._is_inbox_urgent or self._logic.can_propose_commands or self.reads.has_waiting_reads):
             return
+        if self.is_on_hard_drive and self._expects_more_commands():
+            self._confirm_reads_as_sole_voter()
+            self._wake.wake()
+            return
         self._is_stepping = True
         try:
             while self._wake.is_waiting and self._has_journal_space(self._journal_bytes_needed(self._inbox)):
@@ -356,6 +368,12 @@ class ReadyLoop:
         finally:
             self._is_stepping = False
         self._wake.wake()
+
+    def _expects_more_commands(self) -> bool:
+        """Return whether the waiting commands are probably the first of a burst, because bursts have just occurred."""
+        if self.commits.pending >= BURST_COMMANDS_MIN:
+            self._bursts_until = trio.current_time() + BURST_MEMORY_S
+        return self._logic.can_propose_commands and trio.current_time() < self._bursts_until
 
     def send_commit_index(self, slot: int) -> None:
         """Send the commit index to a follower now instead of with the next heartbeat, because a read there is waiting
@@ -461,6 +479,8 @@ class ReadyLoop:
             # The only wake-up was for the unfinished Raft step, so another step would have nothing to do.
             if rings == 1:
                 return
+        if self.is_on_hard_drive and self._expects_more_commands():
+            await trio.sleep(BURST_WAIT_S)
         inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
         await self._finish_step(self._begin_step(await self._preallocate_space_or_drop_messages(inbox)))
         await self._maintain_journal()

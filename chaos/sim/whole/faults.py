@@ -23,7 +23,7 @@ from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes
-from chaos.sim.simulate_whole import REST, UNEQUAL_DRIVES, WRONG_REMOVAL
+from chaos.sim.simulate_whole import HARD_DRIVES, REST, UNEQUAL_DRIVES, WRONG_REMOVAL
 from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_forked_cluster
 from chaos.sim.whole.drive_changes import Owner
@@ -53,7 +53,7 @@ class Faults:
         # The first drive must stay on the command line, because commands find the server by it.
         candidates = self._weak.drives[WRONG_REMOVAL in kinds :]
         self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(candidates)]
-        repeated = (kind for kind in kinds if kind not in ("cut-first-start", REST, UNEQUAL_DRIVES))
+        repeated = (kind for kind in kinds if kind not in ("cut-first-start", REST, UNEQUAL_DRIVES, HARD_DRIVES))
         self._kinds = [getattr(self, kind.replace("-", "_")) for kind in repeated]
         self.owner = Owner(cluster, lambda: self.restart(self._servers[0]))
         self._kept, self._votes = kept, VoteChecker(cluster.transcript)

@@ -61,6 +61,16 @@ def install() -> None:
     _lower_large_transaction_threshold()
 
 
+def use_hard_drives() -> None:
+    """Make members and chunk daemons write as they do on hard drives: with rare checkpoints, and larger packed
+    chunks."""
+    from chunkd.store import store
+    from metaraft.server import member
+
+    for module in (store, member):
+        replace_attributes(module, is_on_spinning_drive=lambda _: True)
+
+
 def replace_in_all_modules(old: object, new: object) -> None:
     """Replace a function or a class in all modules that have imported it."""
     for module in _product_modules():

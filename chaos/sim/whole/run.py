@@ -56,6 +56,7 @@ from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.simulate_whole import (
     GROWTH,
+    HARD_DRIVES,
     ONE_FOLDER,
     OTHER_DRIVES,
     REMOVAL,
@@ -64,7 +65,7 @@ from chaos.sim.simulate_whole import (
     SeedPlan,
     SeedRequest,
 )
-from chaos.sim.whole import disasters
+from chaos.sim.whole import disasters, product
 from chaos.sim.whole.cluster import DRIVE_SIZES_GIB, SIMILAR_SIZES_GIB, Cluster
 from chaos.sim.whole.faults import Faults
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
@@ -171,6 +172,8 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     )
     transcript.record(str(plan))
     transcript.counts.update(f"seeds with {name}" for name in (plan.layout, *plan.features, *plan.disasters))
+    if HARD_DRIVES in plan.faults:
+        product.use_hard_drives()
     await _start_cluster(cluster, plan, faults)
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")

@@ -38,7 +38,7 @@ def test_applied_keys_are_named_to_a_database_that_lags_until_they_are_forgotten
         unapplied.record_proposed_batch(index, batch_of(put(key)))
     unapplied.record_applied_index(6)
     a, b, c = map(key_to_bitmap, "abc")
-    assert [unapplied.keys_changed_after_index(index) for index in (4, 5, 6, 7)] == [a | b | c, b | c, c, c]
+    assert [unapplied.keys_changed_after_index(index) for index in (4, 5, 6, 7)] == [a | b | c, b | c, c, 0]
     for index in range(8, 8 + APPLIED_ENTRIES_KEPT):
         unapplied.record_proposed_batch(index, batch_of(put("a")))
         unapplied.record_applied_index(index)
