@@ -32,8 +32,9 @@ WAIT_S = 0.01
 """How long a group of puts that will share a sync waits for more puts. It stops waiting earlier once it has `PUTS_MAX`
 puts."""
 
-HDD_WAIT_S = 0.03
-"""How long a group on a hard drive waits for more puts. This is less than the sync that the wait can save."""
+HDD_WAIT_S, HDD_WAITS_MAX = 0.03, 3
+"""How long a group on a hard drive waits for more puts, which is less than the sync that the wait can save. It waits
+again if puts have arrived meanwhile."""
 
 BYTES_MAX = 4 * MIB
 """A group of puts with this many bytes accepts no additional put, because its writes already take longer than its
@@ -122,7 +123,10 @@ class PutGroups:
         return self._peak
 
     def _write_group(self, group: _PutGroup) -> list[TrilithError | None]:
-        group.filling.acquire(timeout=HDD_WAIT_S if self._store.is_on_hard_drive else WAIT_S)
+        for wait_s in [HDD_WAIT_S] * HDD_WAITS_MAX if self._store.is_on_hard_drive else [WAIT_S]:
+            size = group.size
+            if group.filling.acquire(timeout=wait_s) or group.size == size:
+                break
         with self._guard:
             if self._group is group:
                 self._group = None
