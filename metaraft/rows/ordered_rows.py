@@ -7,7 +7,7 @@ MADV_WILLNEED in madvise(2).
 
 import ctypes
 import mmap
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
 from itertools import batched, islice, takewhile
 from typing import Any
@@ -26,18 +26,19 @@ _RUN_PAGES_MAX = 32  # pages per madvise call; the kernel may ignore the rest of
 
 
 class PrefetchingReader:
-    """Reads the rows of a transaction in key order, and prefetches their pages. The transaction must have just begun.
+    """Reads the rows of a transaction in key order, and prefetches their pages.
 
-    Damage in the tree raises no error here; it only stops the prefetching.
+    The transaction must have just begun, unless its `root` is given. Damage in the tree raises no error here; it only
+    stops the prefetching.
     """
 
-    def __init__(self, tree: Tree, txn: "lmdb.Transaction[Any]") -> None:
+    def __init__(self, tree: Tree, txn: "lmdb.Transaction[Any]", root: Root | None = None) -> None:
         self._tree = tree
         self._txn = txn
         self._root: Root | None = None
         # Also raised if two commits have overwritten the LMDB file header since the transaction began.
         with suppress(Corrupt):
-            self._root = tree.read_root(txn.id()) if IS_LINUX else None
+            self._root = (root or tree.read_root(txn.id())) if IS_LINUX else None
         pages = txn.stat()
         self._has_long_values = 16 * pages["overflow_pages"] > pages["leaf_pages"]
 
@@ -63,6 +64,26 @@ class PrefetchingReader:
                 due = next(requests, MAX_KEY)
             yield row
 
+    def follow_listing(self, stop: bytes) -> Generator[bytes, bytes]:
+        """Prefetch the leaves ahead of a listing that ends at `stop`. The caller sends a key that the listing has
+        reached, and receives the key at which to send again.
+
+        Like the kernel's read-ahead, the amount grows while the listing steps from leaf to leaf, and returns to zero
+        when the listing jumps, as it does over a common prefix.
+        """
+        key = yield b""
+        with suppress(Corrupt):
+            while (root := self._root) is not None:
+                leaves = takewhile(lambda leaf: leaf[0] < stop, self._tree.leaves(root, key))
+                group = [*islice(leaves, 1, 3)]
+                if len(group) < 2:
+                    break
+                while len(group) > 1 and (key := (yield group[0][0])) < group[1][0]:
+                    reached, group = group, [*islice(leaves, min(_PREFETCH_LEAVES, 4 * len(group)))]
+                    self._prefetch_pages(number for _, number in (reached[1], *group))
+                    self._prefetch_long_values(root, reached)
+        yield MAX_KEY
+
     def prefetch_leaves_of_keys(self, keys: Iterable[bytes]) -> None:
         """Prefetch the leaf pages that contain these keys."""
         if (root := self._root) is not None:
@@ -83,10 +104,11 @@ class PrefetchingReader:
             for group in batched(leaves, _PREFETCH_LEAVES, strict=False):
                 self._prefetch_pages(number for _, number in group)
                 yield group[0][0]
-                if self._has_long_values:
-                    self._prefetch_pages(
-                        page for _, number in group for page in self._tree.overflow_pages(root, number)
-                    )
+                self._prefetch_long_values(root, group)
+
+    def _prefetch_long_values(self, root: Root, leaves: Iterable[tuple[bytes, int]]) -> None:
+        if self._has_long_values:
+            self._prefetch_pages(page for _, number in leaves for page in self._tree.overflow_pages(root, number))
 
     def _prefetch_pages(self, pages: Iterable[int]) -> None:
         runs: list[list[int]] = []

@@ -5,7 +5,8 @@ long value begins after a page header, so py-lmdb can miss the value's last page
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterator
 from hashlib import sha256
 from math import inf
 from typing import cast, override
@@ -20,6 +21,16 @@ LISTING_TIME_LIMIT_S = 0.5
 timeout of one attempt."""
 
 _GIL_RELEASE_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
+
+_ROWS_BEFORE_READ_AHEAD = 8  # so that lookups and short ranges cost nothing
+
+
+class _ReadAhead:
+    """The state of `PrefetchingReader.follow_listing` for one key range."""
+
+    rows = 0
+    due = b""
+    steps: Generator[bytes, bytes] | None = None
 
 
 class _ListingTimeout(Exception):
@@ -37,6 +48,30 @@ class ThreadReader(GapVerifyingReader):
     releases the GIL while it waits for pages."""
 
     copy = staticmethod(_preload_and_copy_value)
+
+    _read_aheads: defaultdict[bytes, _ReadAhead] | None = None  # during a listing, by the end of each key range
+
+    @override
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        if (row := super().first(start, stop)) is not None and self._read_aheads is not None:
+            self._read_ahead(self._read_aheads[stop], row[0], stop)
+        return row
+
+    @override
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        ahead = _ReadAhead()
+        for row in super().scan(start, stop):
+            if row[0] >= ahead.due:
+                self._read_ahead(ahead, row[0], stop)
+            yield row
+
+    def _read_ahead(self, ahead: _ReadAhead, key: bytes, stop: bytes) -> None:
+        ahead.rows += 1
+        if key >= ahead.due and ahead.rows > _ROWS_BEFORE_READ_AHEAD:
+            if ahead.steps is None:
+                ahead.steps = PrefetchingReader(self._gaps.tree, self._txn, self._gaps.root).follow_listing(stop)
+                next(ahead.steps)
+            ahead.due = ahead.steps.send(key)
 
     @override
     def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -63,13 +98,13 @@ class ThreadReader(GapVerifyingReader):
                 raise _ListingTimeout
             return -inf
 
-        self.check_at, self._check = -inf, count_lookup
+        self.check_at, self._check, self._read_aheads = -inf, count_lookup, defaultdict(_ReadAhead)
         try:
             return read(rows_max)
         except _ListingTimeout:
             pass
         finally:
-            self.check_at = inf
+            self.check_at, self._read_aheads = inf, None
         # This second call of `read` is fast, because the first call, which timed out, has loaded these rows into the
         # page cache.
         return read(min(lookups, rows_max))

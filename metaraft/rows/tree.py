@@ -133,6 +133,13 @@ class _BranchPage:
         return keys
 
 
+def child_pages(page: bytes, number: int, last_page: int) -> list[int]:
+    """Return the page numbers of the children of a branch page. Raises Corrupt (StoreRot) if the page is damaged."""
+    if len(page) < PAGE_HEADER.size or max(children := _BranchPage(page, number).entries()[1]) > last_page:
+        raise _damaged_page_error(number, _WRONG_STRUCTURE)
+    return children
+
+
 class Tree:
     """Direct access to the B-tree pages of an open LMDB database. Any thread may use it, but only inside a transaction
     of `env`."""
@@ -228,6 +235,7 @@ class Tree:
             if depth == 1:
                 yield low, number
                 return
+            self._preload_page(number, root[2])
             keys, children = self._get_branch_page(number, root[2]).entries()
             for at in range(bisect_right(keys, start, 1) - 1, len(children)):
                 yield from leaves_below(max(low, keys[at]), children[at], depth - 1)
@@ -237,6 +245,7 @@ class Tree:
     def overflow_pages(self, root: Root, leaf: int) -> Iterator[int]:
         """Yield the numbers of the overflow pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the
         leaf is damaged."""
+        self._preload_page(leaf, root[2])
         self.verify_leaf(leaf, root[2])
         page = self._read_page(leaf, root[2])
         for at in memoryview(page)[PAGE_HEADER.size :][: PAGE_HEADER.unpack_from(page)[3]].cast("H"):
@@ -316,7 +325,7 @@ class GapVerifier:
     """
 
     def __init__(self, tree: Tree, root: Root) -> None:
-        self._root = root
+        self.root = root
         self.tree = tree
         self._leaf = 0  # number of the leaf whose pointers were verified last
         self._lows, self._highs = [b""], [b""]  # bounds of the key ranges whose pages are already verified
@@ -324,7 +333,7 @@ class GapVerifier:
 
     def switch_to_root(self, root: Root) -> None:
         """Switch to the tree of a later commit. The key ranges that are already verified stay trusted."""
-        self._root, self._leaf, self._branches = root, 0, {}
+        self.root, self._leaf, self._branches = root, 0, {}
 
     def verify_gap_within_leaf(self, found: memoryview) -> int:
         """Verify that no row is hidden between the key that a cursor has `found` and the preceding key, if both are in
@@ -338,7 +347,7 @@ class GapVerifier:
         at = (address.value or 0) - tree.address
         number = at // tree.page_bytes
         # The key is outside the memory map, so it is in a page that a write transaction has changed.
-        if not 0 < number <= self._root[2]:
+        if not 0 < number <= self.root[2]:
             return 0
         words, page = tree.words, number * tree.page_bytes >> 1
         if words[first := page + _POINTERS] + _KEY_OFFSET == at % tree.page_bytes:
@@ -360,7 +369,7 @@ class GapVerifier:
             at = bisect_right(self._lows, start)
             low, high = self._lows[at - 1], self._highs[at - 1]
             if high <= start:
-                own_low, high = self.tree.verify_path_to_leaf(self._root, self._branches, start)[-1]
+                own_low, high = self.tree.verify_path_to_leaf(self.root, self._branches, start)[-1]
                 # Merges adjacent verified ranges, so that a long gap is later skipped in one step.
                 if own_low <= self._highs[at - 1]:
                     self._highs[at - 1] = high
@@ -375,18 +384,18 @@ class GapVerifier:
     def split_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
         `Tree.split_keys`)."""
-        return self.tree.split_keys(self._root, start, stop, count)
+        return self.tree.split_keys(self.root, start, stop, count)
 
     def verify_leaf(self, number: int) -> None:
         """Verify all nodes of a leaf that `verify_gap_within_leaf` has returned."""
-        self.tree.verify_leaf(number, self._root[2])
+        self.tree.verify_leaf(number, self.root[2])
 
     def verify_sibling_pages(self, key: bytes, *, of_branches: bool) -> None:
         """Verify the pages that lead to a key, and the leaves on both sides of the key's leaf.
 
         With `of_branches`, also verify the neighbours of each branch page on the path.
         """
-        verify = partial(self.tree.verify_path_to_leaf, self._root, self._branches, may_be_cold=True)
+        verify = partial(self.tree.verify_path_to_leaf, self.root, self._branches, may_be_cold=True)
         ranges = verify(key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
             verify(low, bisect_left)

@@ -1,7 +1,8 @@
 """Copies the database of a running member: for another member, a backup, a mirror or a compaction.
 
 * The database is read in short transactions (`metaraft.snapshot.batches`). LMDB reuses no page that a transaction can
-  see, so one long transaction would make the file grow by everything that is written meanwhile.
+  see, so one long transaction would make the file grow by everything that is written meanwhile. Only a hard
+  drive needs a longer transaction, for one sequential pass over the file (`metaraft.snapshot.file_order`).
 * The member records the keys that its commits change (`metaraft.storage.spool`). Each step begins a transaction, takes
   the keys that changed up to that transaction, and reads them along with the next rows. Their pages were just written,
   and so are cached.

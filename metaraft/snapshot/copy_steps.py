@@ -11,7 +11,8 @@ import os
 import socket
 import struct
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import cached_property
 from itertools import chain
 from pathlib import Path
 
@@ -21,15 +22,22 @@ from blake3 import blake3
 
 from cluster.errors import TrilithError, WireError
 from cluster.limits import MIB
-from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, translate_lmdb_errors
+from cluster.volumes import is_on_spinning_drive
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, translate_lmdb_errors, used_tree_page_bytes
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.tree import Tree
-from metaraft.snapshot.batches import RowBatchReader, write_row_batches_to_file
+from metaraft.snapshot.batches import RowBatch, RowBatchReader, write_row_batches_to_file
 from metaraft.storage.inspect import DatabaseIdentity
 from metaraft.storage.spool import decode_keys
 
 LENGTH = struct.Struct(">I")
+
+FILE_ORDER_BYTES_MIN = 4 * MIB
+"""A smaller database is always read in key order, which takes a hard drive a few seconds at most."""
+
+_HDD_SYNC_BYTES = 32 * MIB
+"""How many bytes of a copy are written to a hard drive between two syncs, each of which costs several seeks."""
 
 _HASH_STEP_BYTES = 16 * MIB
 """How many bytes of the copied file are hashed in one step."""
@@ -106,7 +114,15 @@ class CopyWorker:
     def __init__(self, job: CopyJob, tree: Tree) -> None:
         self.tree = tree
         self._job = job
-        self._reader = RowBatchReader(job.directory, job.batch_bytes)
+        self._cleanup, sweep = ExitStack(), None
+        self._folder = Path(job.file).parent if job.file else Path(job.directory)
+        if used_tree_page_bytes(tree.env) >= FILE_ORDER_BYTES_MIN:
+            # Imported late, because an idle member does not need it.
+            from metaraft.snapshot.file_order import read_in_file_order
+
+            sweep = read_in_file_order(tree, Path(job.directory), self._folder, self._cleanup)
+        self._reader = RowBatchReader(job.directory, job.batch_bytes, sweep)
+        self._unsynced_bytes = 0
         self._begun: tuple[lmdb.Transaction[bytes], PrefetchingReader] | None = None
         self._hasher = blake3()
         self._hashed = 0
@@ -127,8 +143,18 @@ class CopyWorker:
                 case Hash():
                     return self._hash_next_part()
 
+    @property
+    def has_long_transaction(self) -> bool:
+        """Whether a read transaction may be open between two batches, so that the database must stay open."""
+        return self._reader.sweep is not None
+
     def close(self) -> None:
-        """End the read transaction, if one is open."""
+        """End the open read transactions, and delete the temporary files."""
+        self._end_transaction()
+        self._reader.stop_sorting()
+        self._cleanup.close()
+
+    def _end_transaction(self) -> None:
         begun, self._begun = self._begun, None
         if begun is not None:
             begun[0].abort()
@@ -139,7 +165,7 @@ class CopyWorker:
         try:
             batch = reader.read(*self._begun, chain.from_iterable(map(decode_keys, request.keys)), request.is_all)
         finally:
-            self.close()
+            self._end_transaction()
         return Copied(
             batch.stored,
             batch.share,
@@ -148,8 +174,18 @@ class CopyWorker:
             reader.row_bytes,
             bool(reader.changed),
             b"" if file else encode(batch),
-            write_row_batches_to_file(Path(file), [batch]) if file else 0,
+            self._write_batch(batch) if file else 0,
         )
+
+    def _write_batch(self, batch: RowBatch) -> int:
+        self._unsynced_bytes += self._reader.row_bytes + len(batch.changes) * self.tree.page_bytes
+        if syncs := self._unsynced_bytes >= self._sync_bytes:
+            self._unsynced_bytes = 0
+        return write_row_batches_to_file(Path(self._job.file), [batch], syncs=syncs)
+
+    @cached_property
+    def _sync_bytes(self) -> int:
+        return _HDD_SYNC_BYTES if self._reader.is_drive_slow or is_on_spinning_drive(self._folder) else 0
 
     def _hash_next_part(self) -> str:
         with open(self._job.file, "rb", buffering=0) as file:
@@ -191,7 +227,8 @@ def _serve_copy_requests(member: socket.socket, job: CopyJob) -> None:
             try:
                 if steps is None:
                     steps = CopyWorker(job, _open_source_database(Path(job.directory), table))
-                if type(request) is Begin and (begins := begins + 1) % _TRANSACTIONS_PER_MAPPING == 0:
+                may_reopen = type(request) is Begin and not steps.has_long_transaction
+                if may_reopen and (begins := begins + 1) % _TRANSACTIONS_PER_MAPPING == 0:
                     steps.tree.env.close()
                     steps.tree = _open_source_database(Path(job.directory), table)
                 result = steps.run(request)
@@ -204,6 +241,7 @@ def _serve_copy_requests(member: socket.socket, job: CopyJob) -> None:
         # Closes the database cleanly, because if a reader process dies in a transaction, the member stops letting other
         # processes read its database directly for a while.
         if steps is not None:
+            steps.close()
             steps.tree.env.close()
 
 

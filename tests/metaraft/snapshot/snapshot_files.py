@@ -22,7 +22,9 @@ def create_snapshot(store: Store, file: Path) -> SnapshotInfo:
     with store.open_tree_for_copying() as (tree, _):
         steps = CopyWorker(CopyJob(str(store.directory), str(file), 1 << 30), tree)
         steps.run(Begin())
-        copied = steps.run(Read([], True))
+        while not (copied := steps.run(Read([], True))).is_last:
+            steps.run(Begin())
+        steps.close()
     stored = copied.stored
     return SnapshotInfo(
         stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), copied.size, steps.run(Hash())

@@ -2,7 +2,9 @@
 
 import itertools
 import signal
-from contextlib import closing, suppress
+from bisect import bisect
+from contextlib import ExitStack, closing, suppress
+from math import inf
 from random import Random
 
 import pytest
@@ -13,10 +15,12 @@ from cluster.limits import KIB, MIB, Limits
 from metaraft.backup.backup_file import finalize_backup_file, verify_backup_file
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import CopyProgress
-from metaraft.rows import ordered_rows
-from metaraft.rows.lmdb import DATA_FILE
+from metaraft.rows import ordered_rows, thread_reader
+from metaraft.rows.checksums import append_checksum
+from metaraft.rows.lmdb import DATA_FILE, open_environment
 from metaraft.rows.thread_reader import ThreadReader
-from metaraft.snapshot import batches, copier
+from metaraft.rows.tree import Tree
+from metaraft.snapshot import batches, copier, copy_steps, file_order
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.snapshot_file import verify_snapshot
 from metaraft.storage import spool
@@ -110,6 +114,101 @@ async def test_a_copy_under_writes_is_a_backup_file_of_one_entry(tmp_path, monke
     source.check(snapshot := await source.copy())
     assert snapshot.index > 100
     assert finalize_backup_file(source.file, snapshot, "1") == verify_backup_file(source.file)[0]
+
+
+@pytest.fixture
+def merged(monkeypatch):
+    """Makes each database count as larger than memory and as being on a hard drive. Lists the rows that were sorted."""
+    rows, merge = [], file_order._RowSort.merge_runs
+    monkeypatch.setattr(copy_steps, "FILE_ORDER_BYTES_MIN", 0)
+    monkeypatch.setattr(file_order, "needs_seeks", lambda *_: True)
+    monkeypatch.setattr(file_order, "cacheable_database_bytes", lambda: 64 * KIB)
+    monkeypatch.setattr(file_order, "STEP_BYTES", 64 * KIB)
+    monkeypatch.setattr(file_order, "GROWTH_SHARE_MAX", 100)
+    monkeypatch.setattr(
+        file_order._RowSort, "merge_runs", lambda sort: (rows.append(row) or row for row in merge(sort))
+    )
+    return rows
+
+
+@pytest.mark.parametrize("entries_per_step", [0, 1, 5])
+async def test_a_copy_in_file_order_has_the_writes_during_and_after_its_sort(
+    tmp_path, monkeypatch, merged, entries_per_step
+):
+    source = Source(tmp_path, monkeypatch)
+    source.on_ready_loop_step = lambda: source.write(entries_per_step)
+    source.check(snapshot := await source.copy())
+    assert len(merged) > 100
+    assert (snapshot.index > 100) == bool(entries_per_step)
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "value"),
+    [
+        (file_order, "free_bytes", lambda _: 0),
+        (file_order, "GROWTH_SHARE_MAX", 0),
+        (file_order, "cacheable_database_bytes", lambda: 1 << 40),
+        (file_order, "child_pages", lambda *_: [0]),
+        (batches, "cacheable_database_bytes", lambda: 0),
+    ],
+    ids=["no space", "growth", "fits in memory", "wrong branch", "too many changes"],
+)
+async def test_a_copy_without_a_sort_continues_in_key_order(tmp_path, monkeypatch, merged, module, name, value):
+    monkeypatch.setattr(module, name, value)
+    source = Source(tmp_path, monkeypatch)
+    source.on_ready_loop_step = source.write
+    source.check(await source.copy())
+    assert not merged
+
+
+async def test_many_changes_during_the_merge_make_the_copy_continue_in_key_order(tmp_path, monkeypatch, merged):
+    monkeypatch.setattr(batches, "cacheable_database_bytes", lambda: 0)
+    source = Source(tmp_path, monkeypatch)
+    source.store.spools.record_transaction(0, [])  # so that the copy starts without changed keys
+    source.on_ready_loop_step = lambda: merged and source.write(5)
+    source.check(snapshot := await source.copy())
+    assert 0 < len(merged) < finalize_backup_file(source.file, snapshot, "1").rows / 2
+
+
+@pytest.mark.parametrize("count", [1, 600])
+def test_the_sort_returns_the_rows_of_its_start_and_none_from_free_pages(tmp_path, merged, count):
+    random, rows = Random(1), {}
+    with closing(open_environment(tmp_path, 64 * MIB, create=True)) as env, ExitStack() as cleanup:
+        for _ in range(3):
+            with env.begin(write=True) as txn:
+                for key in random.sample([*rows], len(rows) // 3):
+                    assert txn.pop(key) == rows.pop(key)
+                for _ in range(count):
+                    key, size = random.randbytes(random.randrange(9, 400)), random.choice([0, 1, 300, 301, 3000, 9000])
+                    txn.put(key, rows.setdefault(key, random.randbytes(size if count > 1 else 30_000)))
+        assert env.stat()["depth"] >= 3 or count == 1
+        steps = file_order.read_in_file_order(Tree(env), tmp_path, tmp_path, cleanup)
+        with pytest.raises(StopIteration) as finished:
+            [next(steps) for _ in itertools.count()]
+        assert [*finished.value.value] == sorted(rows.items())
+
+
+@pytest.mark.parametrize("leaves_per_jump", [0, 5])
+def test_a_listing_reads_ahead_within_its_range_unless_it_jumps(tmp_path, monkeypatch, leaves_per_jump):
+    requested, waited_for = set(), set()
+    monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
+    with closing(open_environment(tmp_path, 64 * MIB, create=True)) as env:
+        with env.begin(write=True) as txn:
+            for key in (number.to_bytes(4) for number in range(2000)):
+                txn.put(key, append_checksum(key, bytes(380)))
+        txn, gaps = Tree(env).begin()
+        rows, stop = ThreadReader(txn, gaps), (1500).to_bytes(4)
+        leaves = [leaf for leaf in gaps.tree.leaves(gaps.root, b"") if leaf[0] < stop]
+
+        def list_rows(_rows_max):
+            for key in (number.to_bytes(4) for number in range(0, 1500, 10 * leaves_per_jump or 1)):
+                waited_for.update({leaves[bisect(leaves, (key, inf)) - 1][1]} - requested)
+                assert rows.first(key, stop)[0] == key
+
+        monkeypatch.setattr(thread_reader, "LISTING_TIME_LIMIT_S", inf)
+        rows.read_listing_page(list_rows, 1500)
+    assert requested <= {number for _, number in leaves}
+    assert not requested if leaves_per_jump else len(waited_for) <= 3
 
 
 async def test_the_set_hash_reveals_a_change_that_the_copy_has_missed(tmp_path, monkeypatch):
