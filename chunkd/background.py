@@ -7,6 +7,7 @@ seek within a chunk, and no turn waits for the network.
 
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from itertools import batched
 
 import msgspec
@@ -26,6 +27,7 @@ from chunkd.threads import StoreThreads
 from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
+from cluster.limits import CHUNK_BYTES
 from cluster.rpc.server import Request, TransferStream
 
 READS_PER_TURN = 32
@@ -35,6 +37,14 @@ FILES_PER_TURN = 8
 """How many chunks of a batch are written in one time slice of the disk budget, on a disk without packs."""
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+@dataclass(eq=False)
+class _WaitingPut:
+    chunk: UnverifiedChunk
+    seen: int
+    is_done: bool = False
+    error: TrilithError | None = None
 
 
 class BackgroundTransfers:
@@ -50,6 +60,7 @@ class BackgroundTransfers:
         self._threads = threads
         self._budget = threads.budget
         self._sources: dict[str, ChunkClient] = {}
+        self._waiting_puts: list[_WaitingPut] = []
 
     def close(self) -> None:
         """Close each connection to another daemon once its current transfer ends. A later copy opens a new
@@ -67,7 +78,7 @@ class BackgroundTransfers:
         source = self._client_for_source_daemon(body.source, body.address)
         async with self._budget.admit_transfer("in", request.deadline) as until:
             data, hashes = await source.fetch(name[1], deadline=until, trace_id=request.trace_id, space=name[0])
-            await self._threads.run_background(self._write_chunk, name, data, hashes, body.seen, until=until)
+            await self._write_chunk(name, data, hashes, body.seen, until)
         return b""
 
     async def copy_many(self, request: Request) -> bytes:
@@ -109,12 +120,31 @@ class BackgroundTransfers:
             if not is_eager:
                 await stream.send_response(_encode(messages.PutResponse(needed=True)))
                 await stream.receive_raw_into(data)
-            await self._threads.run_background(self._write_chunk, name, data, body.hashes, body.seen, until=until)
+            await self._write_chunk(name, data, body.hashes, body.seen, until)
         await stream.send_response(b"")
 
-    def _write_chunk(self, name: ChunkName, data: memoryview, hashes: bytes, seen: int) -> None:
+    async def _write_chunk(self, name: ChunkName, data: memoryview, hashes: bytes, seen: int, until: float) -> None:
+        """Store a chunk. The puts that wait for a time slice together share one time slice and its syncs."""
         # Keep repair data from evicting client data from the page cache.
-        self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)
+        chunk = UnverifiedChunk(name, data, hashes, cached=len(data) < PIECE_BYTES)
+        self._waiting_puts.append(put := _WaitingPut(chunk, seen))
+        try:
+            await self._threads.run_background(self._write_waiting_puts, put, until=until)
+        finally:
+            self._waiting_puts.remove(put)
+        if put.error is not None:
+            raise put.error
+
+    def _write_waiting_puts(self, own: _WaitingPut) -> None:
+        if own.is_done:
+            return
+        puts = [own, *(put for put in self._waiting_puts.copy() if put is not own and not put.is_done)]
+        while len(puts) > 1 and sum(len(put.chunk.data) for put in puts) > CHUNK_BYTES:
+            puts.pop()
+        # A revision that is too high is safe: it only delays garbage collection.
+        errors = self._store.put_many([put.chunk for put in puts], max(put.seen for put in puts))
+        for put, error in zip(puts, errors, strict=True):
+            put.is_done, put.error = True, error
 
     def _client_for_source_daemon(self, name: str, where: str) -> ChunkClient:
         """Return the client for another daemon, at the address `where`, or at the configured address if `where` is

@@ -103,6 +103,7 @@ class ChunkServer:
             Method.RELAY: self._handle_relay,
             Method.PRESENT: self._handle_current_revision,
             Method.FILES: self._handle_replica_files,
+            Method.POSITIONS: self._handle_replica_positions,
             Method.SET_CAPACITY: self._handle_set_capacity,
             Method.NOTE_SHORT: self._handle_under_replicated_report,
             Method.NEXT_SHORT: self._handle_next_under_replicated,
@@ -212,6 +213,12 @@ class ChunkServer:
         check_disk_id(self._node, self._store, body.disk_id)
         files = await self._threads.read(self._store.replica_files, chunk_names(request, body.ids))
         return _encode(messages.ReplicaFiles(tuple(files)))
+
+    async def _handle_replica_positions(self, request: Request) -> bytes:
+        body = decode_request(request, messages.FilesRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
+        positions = await self._threads.read(self._store.replica_positions, chunk_names(request, body.ids))
+        return _encode(messages.ReplicaPositions(positions))
 
     async def _handle_corruption_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.ChunkRequest)

@@ -662,6 +662,14 @@ class ChunkClient:
         body = messages.FilesRequest(tuple(ids), self.disk_id)
         return (await self._call(Method.FILES, body, messages.ReplicaFiles, deadline)).files
 
+    async def replica_positions(self, ids: Sequence[bytes], *, deadline: float) -> Sequence[tuple[int, int]] | None:
+        """Return keys that sort the replicas in the order of their hard drive, or None for another kind of drive.
+
+        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
+        """
+        body = messages.FilesRequest(tuple(ids), self.disk_id)
+        return (await self._call(Method.POSITIONS, body, messages.ReplicaPositions, deadline)).positions
+
     async def copy_from(self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float) -> None:
         """Have the daemon copy a chunk from the daemon `source` as background work. Returns once the copy is durable.
 

@@ -100,6 +100,7 @@ class Method(IntEnum):
     UNDELETE = 27
     PUT_SHARED = 28
     INSPECT = 29
+    POSITIONS = 31
     LOGS = 40
 
 
@@ -363,6 +364,12 @@ class ReplicaFiles(msgspec.Struct, frozen=True, array_like=True):
     """Response to a `FilesRequest`: one entry per id, in order, with None for a missing replica."""
 
     files: tuple[ReplicaFile | None, ...]
+
+
+class ReplicaPositions(msgspec.Struct, frozen=True, array_like=True):
+    """Response to POSITIONS: a sort key for each id of a `FilesRequest`, or None if the disk is not on a hard drive."""
+
+    positions: list[tuple[int, int]] | None
 
 
 class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):

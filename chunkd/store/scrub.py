@@ -2,23 +2,26 @@
 
 `chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` decides when a step is due.
 Each pack is read from its start to its end. The packs are processed from newest to oldest, so that new puts cannot keep
-a scrub from finishing. Chunk files are processed in the order of their ids. Packs and files advance at the same
-relative pace, which evens out the load, because a file has more bytes than a packed chunk.
+a scrub from finishing. Chunk files are processed in the order of their ids, or on a hard drive in the order of
+`chunkd.store.drive_order`. Packs and files advance at the same relative pace, which evens out the load, because a file
+has more bytes than a packed chunk.
 
 A scrub resumes where the previous process stopped. The position is stored in the file `scrub`, which may be lost.
 """
 
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from chunkd.protocol.messages import Verdict
-from chunkd.store.layout import SCRUB
+from chunkd.store.drive_order import FilePosition, files_in_drive_order, locate_file
+from chunkd.store.layout import SCRUB, Layout
 from chunkd.store.pack_format import Record
 from chunkd.store.scrub_pace import ScrubPace
 from chunkd.store.seen_revisions import ChunkName
@@ -53,13 +56,20 @@ _log = get_logger("chunkd")
 
 class ScrubPosition(msgspec.Struct, frozen=True):
     """The last chunk file and the last record that were verified. `done_ms` is the end of the last complete scrub, in
-    milliseconds since 1970."""
+    milliseconds since 1970.
+
+    In drive order, `file` replaces `space` and `chunk_id`, and `files` counts the verified files. `origin` is the
+    position of the disk's format file, which changes if the disk is copied to another drive.
+    """
 
     space: int = 0
     chunk_id: bytes = b""
     done_ms: int = 0
     pack: int | None = None
     offset: int = 0
+    file: FilePosition | None = None
+    files: int = 0
+    origin: tuple[int, int] = (0, 0)
 
 
 class Scrub:
@@ -80,7 +90,10 @@ class Scrub:
         self._clock = clock
         self._saved_at = clock()
         self.pace = ScrubPace(self._interval_s, clock())
-        self._names: deque[ChunkName | Record] = deque()
+        self._names: deque[ChunkName | Record | FilePosition | None] = deque()  # None stands for work without a replica
+        self._layout = Layout(directory)
+        self._ordered_files: Iterator[FilePosition | None] | None = None
+        self._is_listing_files = False
         self._bad = 0
         self._position = ScrubPosition()
         with suppress(OSError, *UNDECODABLE):
@@ -88,6 +101,9 @@ class Scrub:
             # Earlier releases wrote no trailing newline.
             text = content if content.endswith(b"}") else decode_checksummed_line(content)
             self._position = msgspec.json.decode(text, type=ScrubPosition)
+        self._origin = locate_file(self._layout.format)
+        if self._position.origin != self._origin:
+            self._position = replace(self._position, file=None, files=0)
 
     @property
     def done_ms(self) -> int:
@@ -105,8 +121,10 @@ class Scrub:
         return 0.0 if position.pack is None else self._store.packs.scrub_progress_at(position.pack, position.offset)
 
     def _file_progress(self) -> float:
-        """Return the fraction of the chunk files scrubbed so far, estimated from the last id, since ids are uniformly
-        distributed."""
+        """Return the fraction of the chunk files scrubbed so far. The last id gives an estimate, since ids are
+        uniformly distributed."""
+        if files := self._position.files:
+            return files / max(files, self._store.count - self._store.packs.table.count)
         return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
 
     def step(self, is_repairing: bool = False) -> float:
@@ -124,7 +142,6 @@ class Scrub:
             if not self._names and not self._queue_next_chunks():
                 return min(STEP_WAIT_S_MAX, self._interval_s / 4)
             self._verify_next_replica()
-            pace.record_verified_replicas(1)
             if self._clock() >= began + TURN_S:
                 return 0.0
         return min(max(-pace.seconds_behind_schedule, gather_s), STEP_WAIT_S_MAX)
@@ -138,14 +155,20 @@ class Scrub:
         return may_wait
 
     def _verify_next_replica(self) -> None:
-        following = self._names[0]
+        if (following := self._names[0]) is None:
+            self._names.popleft()
+            return
         if isinstance(following, Record):
             name, position = following.name, replace(self._position, pack=following.pack, offset=following.offset)
+        elif isinstance(following, FilePosition):
+            name = following.space, following.chunk_id
+            position = replace(self._position, file=following, files=self._position.files + 1, origin=self._origin)
         else:
             name, position = following, replace(self._position, space=following[0], chunk_id=following[1])
         self._bad += self._verify(name) == "bad"
         self._names.popleft()
         self._position = position
+        self.pace.record_verified_replicas(1)
         if self._clock() > self._saved_at + SAVE_INTERVAL_S:
             self.save()
 
@@ -160,13 +183,17 @@ class Scrub:
     def _queue_next_chunks(self) -> bool:
         """Queue the next chunks to verify, starting a new scrub after the last chunk. Return False if the disk has no
         chunks."""
-        if self._pack_progress() <= self._file_progress():
+        if self._is_listing_files and (files := self._next_files_to_scrub()):
+            self._names.extend(files)
+        elif self._pack_progress() <= self._file_progress():
             self._names.extend(self._next_pack_records_to_scrub() or self._next_files_to_scrub())
         else:
             self._names.extend(self._next_files_to_scrub() or self._next_pack_records_to_scrub())
         if self._names:
+            self._is_listing_files = self._names == deque([None])
             return True
-        if self._position.chunk_id or self._position.pack is not None:
+        self._ordered_files = None
+        if self._position.chunk_id or self._position.file or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
             self._position, self._bad = ScrubPosition(done_ms=int(time.time() * 1000)), 0
             return self._queue_next_chunks()
@@ -175,7 +202,29 @@ class Scrub:
     def _next_pack_records_to_scrub(self) -> list[Record]:
         return self._store.packs.next_records_to_scrub(self._position.pack, self._position.offset)
 
-    def _next_files_to_scrub(self) -> list[ChunkName]:
+    def _next_files_to_scrub(self) -> list[ChunkName] | list[FilePosition | None]:
+        # A file system that reports no offsets may also change its inode numbers, so a restart could skip files.
+        may_use_drive_order = self._origin[1] and self._store.count and not self._position.chunk_id
+        if may_use_drive_order and (self._position.file or self._store.is_on_hard_drive):
+            if self._ordered_files is None:
+                self._ordered_files = files_in_drive_order(self._layout, self._position.file)
+            try:
+                return self._take_ordered_files(self._ordered_files)
+            except OSError:  # for example on a full drive
+                self._ordered_files, self._position = None, replace(self._position, file=None, files=0)
+        return self._next_files_by_id()
+
+    @staticmethod
+    def _take_ordered_files(files: Iterator[FilePosition | None]) -> list[FilePosition | None]:
+        """Return the next files up to the next piece of other work, which may need a seek."""
+        taken = []
+        for file in islice(files, PAGE_CHUNKS):
+            taken.append(file)
+            if file is None:
+                break
+        return taken
+
+    def _next_files_by_id(self) -> list[ChunkName]:
         for space in self._store.spaces() if self._store.count or self._store.is_loading else ():
             after = self._position.chunk_id if space == self._position.space else b""
             if space >= self._position.space and (ids := self._store.list_file_page(space, after, PAGE_CHUNKS)):

@@ -34,6 +34,7 @@ from chunkd.protocol.messages import DiskState, InspectedReplica, ReplicaFile, V
 from chunkd.store import layout
 from chunkd.store.capacity import Capacity, file_size
 from chunkd.store.compaction import Compaction
+from chunkd.store.drive_order import locate_file
 from chunkd.store.file_table import FileTable
 from chunkd.store.health import OUT_OF_RESOURCES, DiskHealth
 from chunkd.store.layout import Layout
@@ -589,6 +590,15 @@ class Store:
             return None
         size, written_at = found
         return ReplicaFile(size, max(0.0, self._wall() - max(written_at, self._started_at)))
+
+    def replica_positions(self, names: Sequence[ChunkName]) -> list[tuple[int, int]] | None:
+        """Return keys that sort the replicas in the order of the drive, or None if it is not a hard drive."""
+        return [*map(self._replica_position, names)] if self.is_on_hard_drive else None
+
+    def _replica_position(self, name: ChunkName) -> tuple[int, int]:
+        if record := self.packs.table.find(name):
+            return 1 << 63 | record.pack, record.offset  # after all chunk files
+        return locate_file(self._layout.chunk_path(name))
 
     def locate_replica(self, name: ChunkName, verdict: Verdict) -> InspectedReplica:
         """Return the result of a replica's verification together with the replica's file, which may be a pack or a file

@@ -134,3 +134,24 @@ async def test_a_batch_is_written_in_one_turn_unless_each_chunk_needs_a_file(tmp
         ids = [await put(source, bytes([number])) for number in range(9)]
         assert await target.copy_many(ids, source, 1, deadline=soon()) == [None] * 9
         assert (found, store.count) == (turns, 9)
+
+
+async def test_background_puts_that_wait_together_share_a_write_and_fail_separately(tmp_path, monkeypatch, budgets):
+    errors, writes = {}, []
+
+    async def put_in_background(data, sent):
+        try:
+            await client.put(*compute_id_and_hashes(data), sent, seen=1, deadline=soon(), background=True)
+        except Refused as error:
+            errors[data] = error.code
+
+    async with daemon(make_config(tmp_path)) as (client, store):
+        put_many = store.put_many
+        monkeypatch.setattr(store, "put_many", lambda some, seen: writes.append(len(some)) or put_many(some, seen))
+        async with trio.open_nursery() as nursery, budgets[0].reserve_time_slice():
+            for pair in ((b"a", b"a"), (b"b", b"?"), (b"c", b"c")):
+                nursery.start_soon(put_in_background, *pair)
+            await until(lambda: budgets[0]._turns.statistics().tasks_waiting >= 3)
+        ids = [compute_id_and_hashes(data)[0] for data in (b"a", b"b", b"c")]
+        assert await client.has_chunks(ids, deadline=soon()) == [True, False, True]
+    assert (writes, errors) == ([3], {b"b": "ChunkMismatch"})

@@ -169,6 +169,7 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.GET_MANY: lambda name: [[name]],
     Method.REPORT: lambda name: [name],
     Method.FILES: lambda name: [[name], bytes(16)],
+    Method.POSITIONS: lambda name: [[name], bytes(16)],
     Method.NOTE_SHORT: lambda name: [[name], False],
     Method.NEXT_SHORT: lambda name: [[name]],
     Method.VERIFY: lambda name: [[name], bytes(16)],

@@ -10,10 +10,12 @@
   changes, only the files that the last extension did not cover cost a request.
 """
 
+import threading
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import chain, product
 from pathlib import Path
@@ -26,11 +28,11 @@ from msgspec.structs import replace
 from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
-from api.host.backup.catalog import ChunkCatalog, group_into_packs, pack_name
+from api.host.backup.catalog import ChunkCatalog, pack_name
 from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination, RunManifest, new_backup_run_name
 from api.host.backup.locks import Lock
-from api.host.backup.metadata_rows import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
+from api.host.backup.metadata_rows import find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.mounts import record_backup_mount, require_mounted_drive
 from api.host.backup.opening import (
     TARGET_PREFIX,
@@ -40,10 +42,11 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
+from api.host.backup.read_order import PackToRead, packs_in_drive_order, packs_in_id_order
 from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
 from api.host.backup.repair import BackupScrubber
 from api.host.backup.stores import BucketStore
-from api.host.backup.streams import SortedRecords, map_in_threads, pack_concurrency
+from api.host.backup.streams import map_in_threads, pack_concurrency
 from api.host.backup.verify import report_backup_damage
 from api.operator.admin.action import Admin
 from api.steward.backups import host_name
@@ -57,6 +60,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.local.sudo import give_folder_to_owner, require_owner_can_access
 from cluster.process import release_freed_memory, use_single_malloc_arena
 from cluster.sealing import key_id
+from cluster.sorted_records import SortedRecords
 from metaraft.backup.runs import RecordedBackupRun, find_backup_record, run_recorded_backup, wait_for_other_backup
 from metaraft.backup.save import ProgressListener, save_backup
 from metaraft.protocol.commands.backups import (
@@ -68,7 +72,6 @@ from metaraft.protocol.commands.backups import (
 )
 from metaraft.protocol.locks import DAY_MS, Retention
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.rows.schema import Reader
 
 _CONFIRM_INTERVAL_S = 30.0
 """The interval at which a backup run checks that the cluster has not cancelled it."""
@@ -349,8 +352,10 @@ def _write_run_content(
         record.progress = BackupProgress(stored.size, total)
         destination.progress.start("sending the content", total - stored.size)
         lost = stored.missing
-        for _ in range(2):
-            lost = _upload_chunks(cluster, destination, catalog, record, rows, lost)
+        for order in (partial(packs_in_drive_order, cluster, scratch=destination.scratch), packs_in_id_order):
+            if lost:
+                packs = order(rows, _counting_progress(destination, lost))
+                lost = _upload_chunks(cluster, destination, catalog, record, packs)
         catalog.write_index()
         # The threads that compress the metadata cannot reuse the memory that the pack files used.
         release_freed_memory()
@@ -375,33 +380,31 @@ def _write_run_content(
     return repair.repair_earlier_runs(catalog, run)
 
 
+def _counting_progress(destination: Destination, chunk_ids: Iterable[bytes]) -> Iterator[bytes]:
+    for chunk_id in chunk_ids:
+        destination.count_progress()
+        yield chunk_id
+
+
 def _upload_chunks(
     cluster: BlockingClusterConnection,
     destination: Destination,
     catalog: ChunkCatalog,
     record: RecordedBackupRun,
-    rows: Reader,
-    chunk_ids: SortedRecords,
+    packs: Iterable[PackToRead],
 ) -> SortedRecords:
     """Copy chunks from the cluster to the destination, and return the ids of the chunks that could not be read."""
+    reading = defaultdict[bytes, threading.Lock](threading.Lock)  # a hard drive reads for one pack at a time
 
-    def send_pack(chunks: list[list[ListedChunk]]) -> list[tuple[ListedChunk, bool]]:
-        contents = [
-            *zip(
-                (one[0] for one in chunks),
-                cluster.map(partial(_read_chunk_from_any_disk, cluster.admin), chunks),
-                strict=True,
-            )
-        ]
+    def send_pack(pack: PackToRead) -> list[tuple[ListedChunk, bool]]:
+        with reading[pack.disk_id] if pack.disk_id else nullcontext():
+            found = cluster.map(partial(_read_chunk_from_any_disk, cluster.admin), pack.chunks, pack.concurrency)
+        contents = [*zip((one[0] for one in pack.chunks), found, strict=True)]
         catalog.write_pack((chunk.chunk_id, data) for chunk, data in contents if data)
         return [(chunk, bool(data)) for chunk, data in contents]
 
     lost, confirmed_at = SortedRecords(destination.scratch), time.monotonic()
-    if chunk_ids:
-        cluster.call(_wait_for_disks, cluster.admin)
-    packs = group_into_packs(
-        (find_chunk_rows(rows, chunk_id) for chunk_id in chunk_ids), lambda schemes: schemes[0].size
-    )
+    cluster.call(_wait_for_disks, cluster.admin)
     for results in map_in_threads(send_pack, packs):
         size, now = sum(chunk.size for chunk, is_sent in results if is_sent), record.progress
         done_bytes = min(now.total_bytes, now.done_bytes + size)

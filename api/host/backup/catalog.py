@@ -19,10 +19,11 @@ from typing import NamedTuple
 from api.host.backup import blobs
 from api.host.backup.destination import Destination
 from api.host.backup.stores import FolderStore
-from api.host.backup.streams import SortedLookup, SortedRecords, map_in_threads, pack_concurrency, split_records
+from api.host.backup.streams import map_in_threads, pack_concurrency
 from chunkd.protocol.chunk_format import ID_BYTES, compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
+from cluster.sorted_records import SortedLookup, SortedRecords, split_records
 
 PACK_BYTES = 16 * MIB
 """The maximum amount of chunk data in a pack.

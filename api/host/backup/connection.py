@@ -13,7 +13,7 @@ from cluster.config import Config
 from cluster.tasks import leaf_exceptions
 from metaraft.protocol.client import MetaClient
 
-_CONCURRENT_CHUNKS = 24
+CONCURRENT_CHUNKS = 24
 """The number of chunks of one pack that are transferred concurrently. With four packs at a time, this keeps 72 disks
 busy."""
 
@@ -32,7 +32,9 @@ class BlockingClusterConnection:
     def call[*A, R](self, function: Callable[[*A], Awaitable[R]], *arguments: *A) -> R:
         return trio.from_thread.run(function, *arguments, trio_token=self._token)
 
-    def map[T, R](self, function: Callable[[T], Awaitable[R]], chunks: Iterable[T]) -> list[R]:
+    def map[T, R](
+        self, function: Callable[[T], Awaitable[R]], chunks: Iterable[T], concurrency: int = CONCURRENT_CHUNKS
+    ) -> list[R]:
         """Apply `function` concurrently to the chunks of a pack, and return the results in order. Raises the first
         error."""
         numbered = enumerate(chunks)
@@ -44,7 +46,7 @@ class BlockingClusterConnection:
 
         async def run() -> None:
             async with trio.open_nursery() as nursery:
-                for _ in range(_CONCURRENT_CHUNKS):
+                for _ in range(concurrency):
                     nursery.start_soon(work)
 
         try:

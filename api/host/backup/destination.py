@@ -22,11 +22,12 @@ from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.host.backup import blobs
 from api.host.backup.stores import FILE_BYTES_MAX, BackupStore, FolderStore
-from api.host.backup.streams import map_in_threads, split_records
+from api.host.backup.streams import map_in_threads
 from chunkd.protocol.chunk_format import ID_BYTES
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.limits import MIB
 from cluster.sealing import ClusterKeys, PreviousKey, key_id
+from cluster.sorted_records import split_records
 from metaraft.backup.backup_file import Manifest
 
 RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")

@@ -25,12 +25,13 @@ from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
 from api.host.backup.opening import open_destination, scratch_parent_folder
-from api.host.backup.streams import SortedRecords, map_in_threads
+from api.host.backup.streams import map_in_threads
 from api.operator.admin.action import Admin
 from api.steward.repair.located import LocatedChunk
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
+from cluster.sorted_records import SortedRecords
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING, redundancy_of_scheme
 from api.host.backup.destination import LostContent, LostObject
-from api.host.backup.streams import SortedLookup, SortedRecords
 from api.operator.admin.check.trace import listed_version_id
 from chunkd.protocol.chunk_format import ID_BYTES
 from cluster.planner.model import BucketUsage
+from cluster.sorted_records import SortedLookup, SortedRecords
 from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme, parse_scheme
 from metaraft.protocol.queries.chunks import ChunkReferences, FindChunks, ListedChunk
 from metaraft.query.chunks import all_chunk_references, find_chunks

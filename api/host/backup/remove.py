@@ -24,7 +24,8 @@ from api.host.backup.catalog import (
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.locks import Lock
 from api.host.backup.stores import UNFINISHED_FOLDER
-from api.host.backup.streams import SortedLookup, SortedRecords, map_in_threads
+from api.host.backup.streams import map_in_threads
+from cluster.sorted_records import SortedLookup, SortedRecords
 
 _SPARE_INDEX_FILES = 16
 

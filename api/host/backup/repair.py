@@ -20,9 +20,9 @@ from msgspec.structs import replace
 from api.host.backup.catalog import ChunkCatalog, pack_name
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.metadata_rows import find_lost_objects, open_backup_rows, referenced_chunks
-from api.host.backup.streams import SortedRecords
 from cluster.errors import UNDECODABLE, Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
+from cluster.sorted_records import SortedRecords
 from metaraft.backup.backup_file import read_manifest
 
 SCRUB_PERIOD_MS = 30 * 86_400_000

@@ -11,12 +11,12 @@ from api.host.backup.connection import connect
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.metadata_rows import LISTED_OBJECTS_MAX, find_lost_objects, open_backup_rows
 from api.host.backup.repair import BackupScrubber, store_damage_report
-from api.host.backup.streams import SortedRecords
 from api.steward.backups import host_name
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.owner import cluster_owner_to_switch_to
 from cluster.local.supervisor import load_supervisor_config
+from cluster.sorted_records import SortedRecords
 from metaraft.backup.runs import find_backup_record, record_backup_damage
 
 

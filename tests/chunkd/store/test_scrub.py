@@ -1,12 +1,16 @@
 """A scrub verifies every replica once in its interval, and continues where the last process stopped."""
 
+import errno
 from pathlib import Path
 
 import pytest
 
+from chunkd.store import drive_order
 from chunkd.store.layout import SCRUB
 from chunkd.store.scrub import Scrub
 from chunkd.store.seen_revisions import ChunkName
+from chunkd.store.store import Store
+from cluster.sorted_records import SortedRecords
 from tests.chunkd.chunk_files import corrupt, file_of, put
 from tests.chunkd.daemon import open_disk
 from tests.seeded import random_bytes
@@ -95,4 +99,37 @@ def test_an_unreadable_position_starts_the_scrub_again(tmp_path: Path, content: 
     (tmp_path / "disk" / SCRUB).write_bytes(content)
     Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S).step()
     assert store.quarantined_chunks() == [name]
+    store.close()
+
+
+@pytest.mark.parametrize("event", ["nothing", "copied to another drive", "full"])
+def test_a_hard_drive_is_scrubbed_in_the_order_of_its_files_across_a_restart(tmp_path, monkeypatch, event):
+    def locate_file(path):
+        return 0, offsets[path.name]
+
+    def run_until(condition):
+        scrub = Scrub(store, lambda name: verified.append(name) or "good", tmp_path / "disk", DAY_S, clock)
+        while not condition(scrub):
+            clock.now += scrub.step()
+        scrub.save()
+        return scrub.progress
+
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    store, clock, verified = open_disk(tmp_path), Clock(), []
+    names = [put(store, random_bytes(5000)) for _ in range(20)]
+    offsets = {"format": 1} | {name[1].hex(): -number for number, name in enumerate(names)}
+    names.sort(key=lambda name: (file_of(tmp_path, name).stat().st_ino // 8, offsets[name[1].hex()]))
+    monkeypatch.setattr(Store, "is_on_hard_drive", True)
+    monkeypatch.setattr(drive_order, "GROUP_INODES", 8)
+    monkeypatch.setattr(drive_order, "locate_file", locate_file)
+    monkeypatch.setattr("chunkd.store.scrub.locate_file", locate_file)
+    assert run_until(lambda _: len(verified) == 5) == 0.25
+    offsets["format"] += event == "copied to another drive"
+    if event == "full":
+        monkeypatch.setattr(SortedRecords, "add", fail)
+    run_until(lambda scrub: scrub.done_ms)
+    rest = {"nothing": names[5:], "full": sorted(names)}.get(event, names)
+    assert verified[:-1] == names[:5] + rest  # the last step has begun the next scrub
     store.close()

@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.host.backup import blobs, streams
+from api.host.backup import blobs
 from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.opening import canonical_destination, open_destination
 from chunkd.protocol.chunk_format import compute_id_and_hashes
+from cluster import sorted_records
 from cluster.errors import Corrupt, Refused
 from cluster.sealing import key_id
 from tests.api.cli.served import invoke
@@ -52,11 +53,11 @@ def test_a_missing_key_a_plain_blob_in_a_bucket_and_a_later_format_are_refused(m
 @given(st.lists(st.integers(0, 700).map(lambda number: number.to_bytes(2)), min_size=20, max_size=200))
 def test_records_are_sorted_and_found_as_in_memory(tmp_path_factory, records):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(streams, "RECORDS_IN_MEMORY", 3)
-        patch.setattr(streams, "_MERGE_RUNS_MAX", 4)
-        found = streams.SortedRecords(tmp_path_factory.getbasetemp(), records)
+        patch.setattr(sorted_records, "RECORDS_IN_MEMORY", 3)
+        patch.setattr(sorted_records, "_MERGE_RUNS_MAX", 4)
+        found = sorted_records.SortedRecords(tmp_path_factory.getbasetemp(), records)
         assert [*found] == [*found] == sorted({*records})
-    lookup = streams.SortedLookup(found)
+    lookup = sorted_records.SortedLookup(found)
     for first in (0, 2, 3):
         assert lookup.take_records_with_prefix(bytes([first])) == sorted({one for one in records if one[0] == first})
 

@@ -15,7 +15,9 @@ from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
 from api.host.backup.stores import FolderStore
 from api.operator.admin.action import Admin, connect_to_cluster
-from cluster.errors import Refused
+from chunkd.protocol.chunk_format import compute_id_and_hashes
+from chunkd.store.store import Store
+from cluster.errors import Refused, Unavailable
 from cluster.identity import write_cluster_keys
 from cluster.sealing import ClusterKeys, PreviousKey, Sealer
 from metaraft.protocol.commands.backups import BackupSchedule, StartBackup
@@ -53,6 +55,33 @@ async def test_replicas_and_stripes_come_back_on_any_number_of_disks(tmp_path, d
         assert sum(bool(chunk.fragments) for chunk in chunks) == 2
         assert all(len(chunk.holders) >= min(disks, 3) for chunk in chunks)
         assert await blocking(restore_lost_chunks, site.config, str(tmp_path)) == RestoredChunks()
+
+
+@pytest.mark.parametrize("reports_positions", [True, False])
+async def test_hard_drives_are_read_in_the_order_of_their_replicas(tmp_path, monkeypatch, reports_positions):
+    def fail(*_):
+        raise Unavailable("DiskError", "the drive has failed")
+
+    def record_pack(self, chunks):
+        chunks = [*chunks]
+        packed.extend(data for _, data in chunks)
+        write_pack(self, chunks)
+
+    packed, write_pack, keys, large = [], catalog.ChunkCatalog.write_pack, "abcdefgh", bytes(range(251)) * 4300
+    monkeypatch.setattr(catalog.ChunkCatalog, "write_pack", record_pack)
+    async with running_site(tmp_path, chunkds=3) as site:
+        for key in keys:
+            await site.put(key)
+            await site.cluster.wait_for_copies(key, 3)
+        await site.cluster.put("/buckets/coded", b'{"coded": "2+1"}', content_type="application/json")
+        await site.cluster.put("/buckets/coded/objects/large", large)
+        monkeypatch.setattr(Store, "is_on_hard_drive", True)
+        offsets = {compute_id_and_hashes(body_of(key))[0]: ord(key) for key in keys}
+        locate = (lambda _, name: (0, offsets.get(name[1], 0))) if reports_positions else fail
+        monkeypatch.setattr(Store, "_replica_position", locate)
+        assert (await site.add()).run.sent_chunks == len(keys) + 1
+    packed.remove(large)
+    assert (packed if reports_positions else sorted(packed)) == [*map(body_of, keys)]
 
 
 async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_path):
