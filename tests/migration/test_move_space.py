@@ -233,6 +233,19 @@ def test_a_move_past_damaged_and_immutable_files_finishes_once_the_loss_is_accep
     volume.assert_move_finishes("/small/39")
 
 
+def test_a_copy_has_the_versions_after_a_damaged_one_once_the_loss_is_accepted(original_on):
+    with short_folder(DISK) as top:
+        folders, path = [shutil.copytree(original_on(1).folders[0], top / "minio")], DAMAGED[2]
+        shutil.rmtree(folders[0] / "films")
+        with Service(TRILITH, folders, VARIABLES | ENCODING, "--apis=1") as refused:
+            assert "TRILITH_ACCEPT_LOSSES=1" in refused.refusal()
+        with Service(TRILITH, folders, VARIABLES | ENCODING | {"TRILITH_ACCEPT_LOSSES": "1"}, "--apis=1") as new:
+            store = new.ready()
+            for version, digest in ((name[1], md5) for name, md5 in original_on(1).digests.items() if name[0] == path):
+                assert hashlib.md5(store.must("GET", path, {"versionId": version}).body).digest() == digest
+            assert hashlib.md5(store.must("GET", path).body).digest() == digest
+
+
 def test_a_move_resumes_on_a_drive_that_a_failed_copy_has_filled(drives, original_on):
     volume = SmallVolume(drives, original_on(1))
     volume.kill_at(*KILL_POINTS["after a failed copy"])

@@ -81,9 +81,6 @@ class SourceRemover(ABC):
     the source.
     """
 
-    skips_damaged_versions = False
-    """Whether the import continues with the later versions of a key after a damaged version."""
-
     @abstractmethod
     def batch_fits(self, versions: int, size: int) -> bool:
         """Return whether the target has enough free space for a batch of `versions` object versions with a total of
@@ -162,7 +159,8 @@ class Import:
     A key is not copied if this cluster would open it to more anonymous requests than the source does, unless
     `allow_public` is set.
 
-    `opaque_etags` is passed to `Transfer`. A pass that compares only the changed keys requires a `tally`.
+    `opaque_etags` and `skips_damaged` are passed to `KeyCopier`. A pass that compares only the changed keys
+    requires a `tally`.
     """
 
     source: S3Client
@@ -176,6 +174,7 @@ class Import:
     tags: bool = False
     opaque_etags: bool = False
     allow_public: bool = False
+    skips_damaged: bool = False
     mover: SourceRemover | None = None
 
     def __post_init__(self) -> None:
@@ -280,7 +279,7 @@ class Import:
                 versioned_here=bool(kept),
                 mark_unresolved=partial(self._mark_key_failed_or_conflicting, name),
                 removes_originals=self.mover is not None,
-                skips_damaged=self.mover is not None and self.mover.skips_damaged_versions,
+                skips_damaged=self.skips_damaged,
             )
 
         def before_change(difference: VersionDifference) -> None:

@@ -5,7 +5,7 @@ To add a kind of source, subclass `DirectClient`, and return the subclass from a
 """
 
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from http.client import HTTPMessage
 from typing import Any
 
@@ -40,6 +40,10 @@ class DirectClient(S3Client, DirectLister):
 
         Raises the error from `make_s3_error` in place of an S3 error response, and Corrupt if the data is damaged.
         """
+
+    @abstractmethod
+    def prefetch_small_contents(self, plains: Sequence[SmallLocalContent], /) -> None:
+        """Prepare for the calls of `read_small_content` with these contents."""
 
     @abstractmethod
     def read_small_content(self, plain: SmallLocalContent) -> bytes:

@@ -107,6 +107,8 @@ class KeyCopier:
         bucket, puts, record_ids = self.inventory.bucket, {}, {}
         condition = {} if self.inventory.versioned else {"if-none-match": "*"}
         with _BATCH_READ_LOCK:
+            if isinstance(stores.source, DirectClient):
+                stores.source.prefetch_small_contents([version.plain for version in versions if version.plain])
             for version in versions:
                 original = self._original_attributes(version, set())
                 if (
@@ -215,7 +217,8 @@ class KeyCopier:
         ids = {one.version_id for one in originals.values() if one and versioned}
         misplaced = {name: stale.pop(name) for name in ids & stale.keys()}
         damage = None
-        if self.removes_originals and misplaced and (skipped := difference.missing[0].version_id) not in misplaced:
+        is_final = self.removes_originals or (self.skips_damaged and self.has_lock)
+        if is_final and misplaced and (skipped := difference.missing[0].version_id) not in misplaced:
             # The later versions cannot be copied again, so the skipped version cannot be inserted before them.
             damage = Corrupt("Unreadable", f"version {skipped} was skipped, because it was damaged")
             last = max(index for index, one in enumerate(originals) if one.version_id in misplaced)

@@ -53,7 +53,7 @@ class Options:
     * `jobs` is the number of objects that are copied concurrently.
     * `small_jobs` is the corresponding number for small objects, whose concurrent writes share metadata syncs.
     * `follows` deletes what the source deletes, and allows passes that compare only the changed keys.
-    * `tags`, `opaque_etags` and `allow_public` are described in `Import`.
+    * `tags`, `opaque_etags`, `allow_public` and `skips_damaged` are described in `Import`.
     * `record` is a folder for the import record, instead of the user's state folder.
     * `progress` is called with a progress line every `progress_s` seconds.
     """
@@ -67,6 +67,7 @@ class Options:
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
+    skips_damaged: bool = False
     mover: SourceRemover | None = None
 
 
@@ -204,6 +205,7 @@ def open_import(
             tags=options.tags,
             opaque_etags=options.opaque_etags,
             allow_public=options.allow_public,
+            skips_damaged=options.skips_damaged,
             mover=options.mover,
         )
 

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, lru_cache
 from pathlib import Path
@@ -24,6 +24,7 @@ from api.migration.minio.drives.files import Drive
 from api.migration.minio.drives.frames import RangeReader
 from api.migration.minio.drives.listed import ListingCache, make_listing_entry
 from api.migration.minio.drives.objects import MinioObject
+from api.migration.minio.drives.prefetch import prefetch
 from api.migration.minio.drives.shards import ShardCheck
 from api.migration.minio.drives.stored import StoredVersion
 from api.migration.minio.drives.system_files import QUOTA, BucketSettings
@@ -104,6 +105,9 @@ class DriveClient(DirectClient):
 
     def read_small_content(self, plain: SmallLocalContent) -> bytes:
         return b"".join([_get_cached_drive(folder).read_at(path, at, size) for folder, path, at, size in plain.spans])
+
+    def prefetch_small_contents(self, plains: Sequence[SmallLocalContent]) -> None:
+        prefetch(self.read_small_content, plains)
 
     def allows_every_origin(self) -> bool:
         """Return whether MinIO's setting `cors_allow_origin` allows every origin, as it does by default. Return False

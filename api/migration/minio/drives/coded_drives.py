@@ -63,7 +63,12 @@ class ErasureCodedDrives:
 
     def walk_keys(self, bucket: str) -> Iterator[StoredKey]:
         """Yield all keys below a folder. Raises Refused (CannotRecord) if a temporary file cannot be written."""
-        return walk(bucket, partial(self._visit_folder, len(bucket) + 1))
+        return walk(bucket, partial(self._visit_folder, len(bucket) + 1), self._load_into_cache)
+
+    def _load_into_cache(self, path: str) -> None:
+        for drive in (drive for one in self._sets for drive in one.available_drives):
+            with contextlib.suppress(OSError):
+                drive.load_into_cache(path, _META)
 
     def _visit_folder(self, start: int, path: str) -> Generator[StoredKey, None, Iterable[str]]:
         name = path[start : -len(_FOLDER_KEY_SUFFIX)] + "/" if path.endswith(_FOLDER_KEY_SUFFIX) else path[start:]

@@ -9,10 +9,11 @@ import stat
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
-from itertools import chain, islice
+from itertools import batched, chain, islice
 from pathlib import Path
 from typing import BinaryIO
 
+from api.migration.minio.drives.prefetch import WINDOW_ITEMS, prefetch
 from cluster.errors import Refused
 from cluster.work_folder import INNER_NAME
 
@@ -25,6 +26,11 @@ FILE_ABSENT_ERRORS = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
 
 NAMES_IN_MEMORY = 1000
 """The maximum number of directory entries that are sorted in memory. A larger folder is sorted in a temporary file."""
+
+_PRELOADED_FOLDERS_MAX = 4
+
+_HASH_WAIT_S_MAX, _HASH_ENTRY_S_MAX = 1.0, 0.0002
+"""Hashing the files' metadata is abandoned after this time plus this time for each entry."""
 
 KEY_BYTES_MAX = 1024
 """The maximum length of an object key, as in S3. This also limits how deeply folders can be nested."""
@@ -43,7 +49,18 @@ class Drive:
         mode = os.lstat(absolute := self.absolute_path(path)).st_mode
         if not stat.S_ISREG(mode):
             raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "not a regular file", absolute)
-        return open(absolute, "rb", 4096)  # an explicit buffer size avoids Python's isatty() system call
+        # An explicit buffer size avoids Python's isatty() system call.
+        return open(absolute, "rb", 4096, opener=_open_without_access_time)
+
+    def load_into_cache(self, path: str, name: str) -> None:
+        """Search the first few folders at and below `path` for files with this `name`, and read their first page."""
+        paths = [path]
+        for folder in islice(paths, _PRELOADED_FOLDERS_MAX):
+            entries = [*islice(self.list_entries(folder), _PRELOADED_FOLDERS_MAX)]
+            if any(entry.name == name for entry in entries):
+                self.read_at(f"{folder}/{name}", 0, 1)
+            else:
+                paths += (f"{folder}/{entry.name}" for entry in entries if entry.is_dir(follow_symlinks=False))
 
     def read(self, path: str, bytes_max: int) -> bytes:
         """Return the content of a file. Raises OSError if it is larger than `bytes_max`."""
@@ -83,6 +100,13 @@ class Drive:
         return f"{absolute}/{name}"
 
 
+def _open_without_access_time(path: str, flags: int) -> int:
+    """Open a file so that reading it does not write its inode, which only the file's owner may request."""
+    with contextlib.suppress(PermissionError):
+        return os.open(path, flags | getattr(os, "O_NOATIME", 0))
+    return os.open(path, flags)
+
+
 def describe_file_error(error: OSError) -> str:
     """Return a description of a file error, with the file's name.
 
@@ -107,26 +131,34 @@ def invalid_key_reason(key: str) -> str | None:
     return f"the key is longer than {KEY_BYTES_MAX} bytes" if len(key.encode()) > KEY_BYTES_MAX else None
 
 
-def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]]) -> Iterator[T]:
+def walk[T](
+    top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]], load: Callable[[str], object]
+) -> Iterator[T]:
     """Walk a tree without recursion. `visit` yields its results for a path, and returns the names of the path's
-    children."""
-    stack = [("", iter([top]))]
+    children. On a slow drive, `load` is called concurrently for the next paths, to cache what `visit` will read."""
+
+    def prefetched(prefix: str, names: Iterable[str]) -> Iterator[str]:
+        for window in batched(names, WINDOW_ITEMS, strict=False):
+            prefetch(load, [prefix + name for name in window])
+            yield from window
+
+    stack: list[tuple[str, Iterator[str]]] = [("", iter([top]))]
     while stack:
         prefix, names = stack[-1]
         if (name := next(names, None)) is None:
             stack.pop()
         else:
             below = yield from visit(prefix + name)
-            stack.append((f"{prefix}{name}/", iter(below)))
+            stack.append((f"{prefix}{name}/", prefetched(f"{prefix}{name}/", below)))
 
 
-def hash_file_metadata(folders: Iterable[Path]) -> int:
+def hash_file_metadata(folders: Iterable[Path]) -> int | None:
     """Return a hash of the names, sizes and times of all of MinIO's files, to detect changes.
 
     No file is opened, so this is much faster than reading the objects' metadata. The hash is valid only in this
-    process. It differs on every call if a folder cannot be listed.
+    process. Returns None if a folder cannot be listed, or if the drive needs seeks, with which it is no faster.
     """
-    total = 0
+    total, deadline = 0, time.monotonic() + _HASH_WAIT_S_MAX
     for top in folders:
         # Left out of the hash of MinIO's files, because the takeover itself rewrites `format.json*`.
         of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"
@@ -138,6 +170,8 @@ def hash_file_metadata(folders: Iterable[Path]) -> int:
                 for entry in stack[-1]:
                     if entry.path.startswith(of_move):
                         continue
+                    if time.monotonic() > (deadline := deadline + _HASH_ENTRY_S_MAX):
+                        return None
                     total += hash(entry.path)
                     if entry.is_dir(follow_symlinks=False):
                         stack.append(_scan_directory(entry.path))
@@ -147,7 +181,7 @@ def hash_file_metadata(folders: Iterable[Path]) -> int:
                 else:
                     stack.pop()
         except OSError:
-            return time.monotonic_ns()
+            return None
     return total
 
 

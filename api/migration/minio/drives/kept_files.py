@@ -19,6 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 
 from api.migration.minio.drives.files import FILE_ABSENT_ERRORS, escape_file_name, walk
@@ -66,7 +67,7 @@ def find_kept_files(drive: Path, buckets: Iterable[str], *, has_plain_files: boo
     Files and folders that cannot be inspected are skipped, because a move does not copy their content either.
     """
     found, reasons_by_device = KeptFiles(), dict[int, str]()
-    for path in (path for name in buckets if IS_LINUX for path in walk(f"{drive}/{name}", _visit_folder)):
+    for path in (path for name in buckets if IS_LINUX for path in walk(f"{drive}/{name}", _visit_folder, _load_inodes)):
         with contextlib.suppress(OSError):
             status = os.lstat(path)
             if status.st_dev not in reasons_by_device:
@@ -125,6 +126,11 @@ def does_replacing_files_free_space(found: KeptFiles, scratch: Path) -> bool:
         return True
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
+
+
+def _load_inodes(folder: str) -> None:
+    for path in islice(_visit_folder(folder), 2):  # the folder of a key has one file
+        os.lstat(path)
 
 
 def _visit_folder(path: str) -> Generator[str, None, list[str]]:

@@ -95,7 +95,11 @@ class FsLayoutDrive:
 
     def walk_keys(self, bucket: str) -> Iterator[StoredKey]:
         """Yield all keys below a folder. Raises Refused (CannotRecord) if a temporary file cannot be written."""
-        return walk(bucket, partial(self._visit_path, bucket))
+        return walk(bucket, partial(self._visit_path, bucket), self._load_into_cache)
+
+    def _load_into_cache(self, path: str) -> None:
+        self._drive.stat(path)
+        self._drive.load_into_cache(f"{MINIO_SYSTEM_FOLDER}/buckets/{path}", "fs.json")
 
     def _visit_path(self, bucket: str, path: str) -> Generator[StoredKey, None, Iterable[str]]:
         name = path[len(bucket) + 1 :]

@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from api.migration.minio.drives.files import describe_file_error
 from api.migration.minio.drives.highway_hash import HASH_BYTES, highway_hash
+from api.migration.minio.drives.prefetch import read_sequentially
 from api.migration.minio.drives.stored import Coding, Part, Shard, StoredVersion
 from cluster.errors import Corrupt
 from cluster.limits import MIB
@@ -87,7 +88,7 @@ def _read_plain_file_range(shard: Shard, start: int, size: int) -> Iterator[byte
     try:
         with shard.drive.open(shard.path) as file:
             file.seek(start)
-            while size and (piece := file.read(min(size, MIB))):
+            while size and (piece := read_sequentially(file, min(size, MIB))):
                 size -= len(piece)
                 yield piece
     except OSError as error:
@@ -140,7 +141,7 @@ class _BlockReader:
         if (file := self._open.get(shard)) is None:
             file = self._open[shard] = self._files.enter_context(shard.drive.open(_shard_file_path(shard, self._part)))
         file.seek((shard.offset or 0) + start)
-        digest, content = file.read(HASH_BYTES), file.read(size)
+        digest, content = read_sequentially(file, HASH_BYTES), read_sequentially(file, size)
         if len(content) < size:
             raise OSError(0, "the shard is truncated", file.name)
         if hashed and highway_hash(content) != digest:

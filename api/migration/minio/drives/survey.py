@@ -6,6 +6,7 @@ which drives are available, on the times of files that have an ETag, or on any k
 """
 
 import contextlib
+import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -28,13 +29,23 @@ from api.operator.minio.config.variables import MinioVariables
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
+from cluster.linux import IS_LINUX
 from cluster.text import plural_with_commas
+from cluster.volumes import is_on_spinning_drive
 
 _IMPORT_S_PER_OBJECT, _IMPORT_S_PER_BYTE, _IMPORT_S_PER_COMPRESSED_BYTE = 0.002, 10e-9, 200e-9
 """The estimated import time per version, per byte, and additionally per byte that MinIO has compressed.
 
 The first two are about twice the times that were measured on two cores with the files in the page cache.
 """
+
+_HDD_S_PER_OBJECT, _HDD_S_PER_BYTE = 0.03, 25e-9
+"""The same for a hard drive, as measured by `trilith chaos measure hard-drive-upkeep`."""
+
+_MEASURED_SCAN_S_MIN = 60.0
+"""A scan that takes this long shows the speed of the drives, whatever the kernel reports about them."""
+
+_PASSES = 3  # over MinIO's files: the scan, the copy, and the check that they have not changed
 
 _BLOCK_BYTES = 4 * KIB
 
@@ -82,6 +93,7 @@ class DriveScanResult:
     * `unverified` counts the files in the `fs` layout that have no ETag or checksum to verify them.
     * `losses` lists the items that cannot be imported, and `notes` the other differences.
     * `headers_left_out` has an example object for each header that is not copied.
+    * `has_hard_drives` is None if the kernel does not report the kind of a drive. `took_s` is the duration of the walk.
     """
 
     buckets: list[BucketScanTotals] = field(default_factory=list)
@@ -93,6 +105,8 @@ class DriveScanResult:
     losses: ReportedItems = field(default_factory=ReportedItems)
     notes: list[str] = field(default_factory=list)
     listings: ListingCache | None = None
+    has_hard_drives: bool | None = False
+    took_s: float = 0.0
     _sum: int = 0
 
     @property
@@ -122,9 +136,14 @@ class DriveScanResult:
     @property
     def estimated_import_s(self) -> float:
         """The estimated duration of the import."""
+        return self.estimate_import_s(on_hard_drives=bool(self.has_hard_drives))
+
+    def estimate_import_s(self, *, on_hard_drives: bool) -> float:
+        """Estimate the duration of the import for one kind of drive."""
+        objects_s = self.objects * (_HDD_S_PER_OBJECT if on_hard_drives else _IMPORT_S_PER_OBJECT)
         return (
-            self.objects * _IMPORT_S_PER_OBJECT
-            + self.bytes * _IMPORT_S_PER_BYTE
+            max(objects_s, _PASSES * self.took_s if self.took_s >= _MEASURED_SCAN_S_MIN else 0)
+            + self.bytes * (_HDD_S_PER_BYTE if on_hard_drives else _IMPORT_S_PER_BYTE)
             + self.compressed_bytes * _IMPORT_S_PER_COMPRESSED_BYTE
         )
 
@@ -148,6 +167,8 @@ def scan_minio_drives(
     be written, and Corrupt (Unreadable) if too many drives cannot be listed.
     """
     found = DriveScanResult(notes=[*volume.layout.notes], listings=listings)
+    began, spins = time.monotonic(), {*map(is_on_spinning_drive, volume.layout.folders)} if IS_LINUX else {None}
+    found.has_hard_drives = True in spins or (None if None in spins else False)
     for name in () if buckets else volume.buckets(leftovers=True):
         found.notes.append(f"{name}: skipped a leftover folder that most drives lack; MinIO does not serve it either")
     for name in buckets or volume.buckets():
@@ -156,6 +177,7 @@ def scan_minio_drives(
             listings.put(name, versions)
         else:
             deque(versions, 0)
+    found.took_s = time.monotonic() - began
     for header, example in found.headers_left_out.first.items():
         found.notes.append(f"the header {header[:80]!r} is left out of the copies, for example from {example}")
     for path in list_iam_files(volume):

@@ -46,7 +46,7 @@ from api.migration.minio.drives.removal import (
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.server.ranges import expand_ranges
 from api.migration.minio.takeover.failed_copies import free_failed_copies
-from api.migration.minio.takeover.plan import FileSystemSpace, TakeoverPlan, accepted_loss_count
+from api.migration.minio.takeover.plan import FileSystemSpace, TakeoverPlan
 from cluster.config import Config
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, TrilithError
@@ -96,8 +96,6 @@ class MinioKeyRemover(SourceRemover):
         self._config, self._volume, self._spaces, self._drives = config, volume, spaces, volume.layout.folders
         self._read_back, self._require_unchanged = read_back, require_unchanged
         self.journal = journal
-        # A skipped version cannot be added later, so the user first gets the chance to repair it.
-        self.skips_damaged_versions = accepted_loss_count() > 0
         self._failed_bytes = self._batch_bytes_max = 0
         self._freeing = threading.Lock()
 

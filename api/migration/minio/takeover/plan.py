@@ -53,6 +53,7 @@ _RESTART_TOLERANCE_BYTES = 4 * MIB
 """How much of the space that an earlier start has used may be invisible in the sizes of its files, such as the blocks
 of folders. Without this tolerance, a restart could refuse a plan that the first start has accepted."""
 
+_LONG_DOWNTIME_S = 3600
 _BUCKETS_SHOWN, _KEPT_SHOWN = 20, 4
 
 ACCEPT_LOSSES_VARIABLE = "TRILITH_ACCEPT_LOSSES"
@@ -261,10 +262,19 @@ class TakeoverPlan:
             hidden := [str(drive) for drive, one in self.kept.items() if one.unverified]
         ) and self.depends_on_freed_space:
             yield f"snapshots are not visible in {', '.join(hidden)}; the move tests for them before it locks MinIO out"
-        yield (
-            f"time      about {human_seconds(found.estimated_import_s * (1 + self.moves) + 10)}; "
-            "clients get 503 until then"
-        )
+        yield from self._describe_downtime()
+
+    def _describe_downtime(self) -> Iterator[str]:
+        found = self.findings.survey
+        kinds = (False, True) if found.has_hard_drives is None else (found.has_hard_drives,)
+        times_s = {kind: found.estimate_import_s(on_hard_drives=kind) * (1 + self.moves) + 10 for kind in kinds}
+        texts = (human_seconds(seconds) + " on hard drives" * kind for kind, seconds in times_s.items())
+        yield f"time      about {', or '.join(texts)}; clients get 503 until then"
+        if max(times_s.values()) >= _LONG_DOWNTIME_S:
+            yield (
+                "advice    to avoid this downtime, keep MinIO running, start Trilith on other folders, and copy with "
+                "`trilith import s3 URL --follow`"
+            )
 
 
 def _folder_disk_usage(folder: Path) -> int:

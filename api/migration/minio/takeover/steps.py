@@ -75,6 +75,7 @@ from api.migration.minio.takeover.move import (
 )
 from api.migration.minio.takeover.plan import (
     TakeoverPlan,
+    accepted_loss_count,
     describe_losses,
     format_section,
     is_move_takeover_requested,
@@ -263,7 +264,7 @@ class Takeover:
         """Check that MinIO has not changed its data since the takeover scanned it, and is not running. Raises Refused
         (MinioChanged) otherwise."""
         print_message("checking that MinIO's data has not changed during the takeover")
-        if hash_file_metadata(self.minio_folders) != self._file_metadata_hash:
+        if self._file_metadata_hash is None or hash_file_metadata(self.minio_folders) != self._file_metadata_hash:
             self._require_same_minio_fingerprint(
                 compute_minio_data_fingerprint(Volume(self.minio_folders, self.variables)), state
             )
@@ -328,7 +329,13 @@ class Takeover:
             local_root_connection_settings(config, endpoints.object),
             local_root_connection_settings(config, endpoints.operator),
         )
-        options = Options(record=Path(config.home, RECORD_NAME), small_jobs=JOBS_MAX, mover=self._move)
+        options = Options(
+            record=Path(config.home, RECORD_NAME),
+            small_jobs=JOBS_MAX,
+            mover=self._move,
+            # A skipped version cannot always be added later, so the user first gets the chance to repair it.
+            skips_damaged=accepted_loss_count() > 0,
+        )
         with show_progress(report, SourceTotals(found.objects, found.bytes, is_known=True), show, 1.0):
             outcome = import_scanned_drives(
                 self._volume,

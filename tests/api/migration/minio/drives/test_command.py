@@ -179,7 +179,8 @@ async def test_batches_store_each_plain_object_and_a_lost_response_changes_nothi
     assert sent == stored > 3
 
 
-def test_the_state_of_files_changes_with_each_file_of_minio_and_with_none_of_the_cluster(tmp_path):
+def test_the_state_of_files_changes_with_each_file_of_minio_and_with_none_of_the_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.migration.minio.drives.files._HASH_WAIT_S_MAX", float("inf"))
     [drive] = drives = unpack("one-drive", tmp_path)
     seen = [hash_file_metadata(drives)]
     (drive / ".trilith").mkdir()

@@ -52,3 +52,20 @@ def test_data_that_shrinks_does_not_offset_data_that_grows(plan_move):
 def test_more_free_space_never_makes_a_move_impossible(plan_move):
     fits = [plan_move({COMPRESSED_AND_ENCRYPTED: (4, 1)}, half / 2, drive_count=2).fits for half in range(1, 16)]
     assert fits == [False] * 8 + [True] * 7
+
+
+@pytest.mark.parametrize(
+    ("has_hard_drives", "scan_s", "time", "advises"),
+    [
+        (False, 30, "17 minutes", False),
+        (True, 30, "4 hours on hard drives", True),
+        (None, 30, "17 minutes, or 4 hours on hard drives", True),
+        (False, 3600, "3 hours", True),
+    ],
+)
+def test_the_plan_states_the_downtime_and_how_to_avoid_a_long_one(tmp_path, has_hard_drives, scan_s, time, advises):
+    found = DriveScanResult([BucketScanTotals("mail", 500_000)], has_hard_drives=has_hard_drives, took_s=scan_s)
+    findings = MinioDataAndSettings(None, found, {}, {}, {}, 0)
+    text = "\n".join(TakeoverPlan(findings, [tmp_path / ".trilith"], Redundancy(1, 0), moves=False).describe())
+    assert f"about {time}; clients get 503" in text
+    assert ("import s3 URL --follow" in text) == advises

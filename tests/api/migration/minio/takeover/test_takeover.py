@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.migration.minio import run_server as command
+from api.migration.minio.drives import files, prefetch
 from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
 from api.migration.minio.takeover import move, steps
@@ -128,6 +129,16 @@ def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
     assert load(volume.inner / FILE_NAME).is_minio_takeover_unfinished
     volume.meanwhile = lambda: None
     volume.start(code)
+
+
+def test_a_slow_drive_is_read_ahead_and_its_changes_are_still_found(volume, monkeypatch):
+    loaded, load_into_cache = [], files.Drive.load_into_cache
+    monkeypatch.setattr(files.Drive, "load_into_cache", lambda *args: load_into_cache(*args) or loaded.append(args[1]))
+    monkeypatch.setattr(files, "_HASH_WAIT_S_MAX", -1)
+    monkeypatch.setattr(prefetch, "SEEK_S", -1)
+    volume.meanwhile = lambda: shutil.rmtree(volume.drive / "locked/free")
+    assert "has changed" in volume.start(1)
+    assert {f"plain/{one.name}" for one in (volume.drive / "plain").iterdir()} <= {*loaded}
 
 
 def test_the_plan_shows_the_layout_of_a_takeover_and_the_server_records_the_parity(volume, tmp_path):
