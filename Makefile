@@ -116,6 +116,7 @@ endif
 bench-hard-drives: setup
 	@.ci/packages hard-drives >&2
 	@$(MEASURE) hard-drives $(ARGS)
+	$(if $(ARGS),,@$(MEASURE) hard-drive-upkeep)
 
 # Runs one test at a time, and needs an idle machine. Each test prints its measurements.
 bench-tests: setup

@@ -5,7 +5,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -43,6 +43,7 @@ from chaos.bench import (
 )
 from chaos.bench.cpu_profile import CAUSES, Profiler
 from chaos.bench.hard_drives import rows as drive_rows
+from chaos.bench.hard_drives import upkeep as drive_upkeep
 from chaos.bench.hard_drives.drives import FILE_SYSTEMS, prepare_emulator
 from chaos.bench.hard_drives.rig import Cost, Setup
 from chaos.bench.large import run as large
@@ -242,16 +243,19 @@ def _format_figure(figure: float | None) -> str:
     return "-" if figure is None else f"{figure:,.{(figure < 100) + (figure < 10)}f}"
 
 
-@click.command("hard-drives")
-@click.argument("rows", nargs=-1, type=click.Choice(list(drive_rows.ROWS)))
-@click.option("--drives", type=click.Choice([1, 4]), help="Measure only this number of drives.")
-@click.option(
+_file_system_option = click.option(
     "--file-system",
     type=click.Choice(list(FILE_SYSTEMS)),
     default="ext4",
     show_default=True,
     help="File system of the drives.",
 )
+
+
+@click.command("hard-drives")
+@click.argument("rows", nargs=-1, type=click.Choice(list(drive_rows.ROWS)))
+@click.option("--drives", type=click.Choice([1, 4]), help="Measure only this number of drives.")
+@_file_system_option
 @click.option(
     "--seconds", type=_POSITIVE_SECONDS, default=5.0, show_default=True, help="Duration of each row, in seconds."
 )
@@ -308,6 +312,27 @@ def measure_hard_drives(
         raise Unavailable("BenchmarkFailed", f"{failed} of the requests to Trilith failed")
 
 
+@click.command("hard-drive-upkeep")
+@click.argument("rows", nargs=-1, type=click.Choice(list(drive_upkeep.ROWS)))
+@_file_system_option
+@raise_on_first_interrupt()
+@_with_benchmark_options
+def measure_hard_drive_upkeep(rows: tuple[str, ...], file_system: str, folder: Path, json_file: Path | None) -> None:
+    """Measure backups, scrubs, rebuilds and takeovers on emulated hard drives.
+
+    Prints a Markdown table with the selected ROWS (default: all). Has the same requirements as `hard-drives`.
+    """
+    log_only_errors()
+    setup, report = Setup(prepare_emulator(folder.resolve()), 1, file_system, seconds=0, keys=0), {}
+    _print_table_header("row", "data", "busy s", "seeks", "flushes", "reference", "its busy s", "time ratio")
+    for name in rows or drive_upkeep.ROWS:
+        report[name] = cost = _run_on_drives(functools.partial(drive_upkeep.measure_row, name, folder, setup))
+        work, size = cost.work, human_bytes(cost.size)
+        busy, *others = map(_format_figure, (work.busy_s, cost.reference_s, work.busy_s / cost.reference_s))
+        _print_table_row(name, size, busy, work.seeks, work.flushes, cost.reference, *others)
+    _save_json_report(report, json_file)
+
+
 def _measure_drive_rows(
     store: str, program: Sequence[str], folder: Path, setup: Setup, names: Sequence[str]
 ) -> dict[str, Cost]:
@@ -317,13 +342,17 @@ def _measure_drive_rows(
         costs[name] = cost
         print_message("; ".join([f"{store}, {name}: {_format_figure(cost.busy_ms)} busy ms", *cost.outcome.errors[:1]]))
 
+    _run_on_drives(functools.partial(drive_rows.measure_rows, program, folder, setup, names, record))
+    return costs
+
+
+def _run_on_drives[T](measure: Callable[[], Awaitable[T]]) -> T:
     try:
-        trio.run(run_until_signal, functools.partial(drive_rows.measure_rows, program, folder, setup, names, record))
+        return trio.run(run_until_signal, measure)
     except* Terminated:
         raise KeyboardInterrupt from None
     except* (Refused, Unavailable) as errors:
         raise errors.exceptions[0] from None
-    return costs
 
 
 def _print_drive_costs(costs: dict[str, dict[str, Cost]]) -> None:
@@ -1020,6 +1049,7 @@ COMMANDS: tuple[click.Command, ...] = (
     bench,
     compare_with_minio,
     measure_hard_drives,
+    measure_hard_drive_upkeep,
     scaling,
     measure_disks,
     measure_repair_time,

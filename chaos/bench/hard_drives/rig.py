@@ -75,20 +75,20 @@ class Rig:
         self.target = TargetBucket(access, BUCKET, s3=True, timeout_s=_REQUEST_S)
         self._server = ExitStack()
 
-    async def start(self, method: str = "HEAD") -> None:
+    async def start(self, method: str = "HEAD", timeout_s: float = _START_S) -> None:
         """Start the server, and wait until `method` succeeds on the bucket. Raises Unavailable if it does not."""
         access, connection = self.target.access, self.target.new_connection()
         arguments = [f"--console-address=127.0.0.1:{self._console_port}", *(str(one.folder) for one in self.drives)]
         program = [*self.group.command_prefix, *self.program]
         process = self._server.enter_context(running_server_process(self.folder, access, arguments, program))
-        with trio.move_on_after(_START_S):
+        with trio.move_on_after(timeout_s):
             while True:
                 await trio.sleep(0.1)
                 if is_server_ready(self.folder, access, [process]):
                     with suppress(RuntimeError, ConnectionFailed):
                         await send_expecting_success(connection, method, f"/{BUCKET}")
                         return
-        raise Unavailable("BenchmarkFailed", f"a server did not start within {_START_S} s")
+        raise Unavailable("BenchmarkFailed", f"a server did not start within {timeout_s} s")
 
     def stop(self) -> None:
         """Stop the server, if it runs."""
