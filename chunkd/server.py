@@ -28,6 +28,7 @@ from cluster.config import Address, ChunkdConfig, Config, parse_address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
 from cluster.idle import IDLE_CHECK_INTERVAL_S, TICK_S, is_idle, sleep_until_next_poll, sleep_while_idle
+from cluster.limits import DRIVE_WAIT_S
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
@@ -41,6 +42,9 @@ DISK_CHECK_INTERVAL_S = 1.0
 
 DRIVE_PROBE_INTERVAL_S = 30.0
 """How often the daemon reads from a non-rotating drive, to check that the drive still responds."""
+
+STALLED_S_MIN = 1.0
+"""How long a read or write must wait before the status reports the wait."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
@@ -292,12 +296,17 @@ class ChunkServer:
         return self._encode_status(self._record_poll(request), await self._threads.read(self._read_disk_space))
 
     def _handle_status_nowait(self, request: Request, reply: Reply) -> None:
-        """Respond to a status poll without using a thread, if the disk was healthy at the last check and no write has
-        started since. Otherwise raise WouldBlock."""
-        if self._space is None or not is_idle() or self._store.health.state != "ok":
+        """Respond to a status poll with the result of the last check of the disk, or raise WouldBlock.
+
+        That result is used if it is recent and no write has started since. It is also used while the drive is stalled,
+        because a thread might not return, and clients do not wait for a daemon that seems to be down.
+        """
+        if self._space is None or self._store.health.state != "ok":
             raise trio.WouldBlock
         read_at, space = self._space
-        if read_at <= max(self._threads.write_began_at + DISK_CHECK_INTERVAL_S, time.monotonic() - 2.25 * TICK_S):
+        outdated_at = max(self._threads.write_began_at + DISK_CHECK_INTERVAL_S, time.monotonic() - 2.25 * TICK_S)
+        is_current = is_idle() and space[0] == "ok" and read_at > outdated_at
+        if not (is_current or STALLED_S_MIN <= self._threads.client_wait_s <= DRIVE_WAIT_S):
             raise trio.WouldBlock
         reply.ok(self._encode_status(self._record_poll(request), space))
 
@@ -312,7 +321,7 @@ class ChunkServer:
 
     def _encode_status(self, pollers: messages.PollerReport, space: _DiskSpaceStatus) -> bytes:
         store, (state, reason, total, free, is_nearly_full) = self._store, space
-        if state == "ok" and (waited_s := self._threads.client_wait_s) > self._config.timings.transfer_idle_s:
+        if (waited_s := self._threads.client_wait_s) > DRIVE_WAIT_S and state == "ok":
             state, reason = (
                 "read_only",
                 f"its drive is frozen or hangs: an I/O operation has been waiting for {waited_s:.0f} s",
@@ -352,6 +361,7 @@ class ChunkServer:
                 is_traced=self._relay.has_messages(messages.TRACE_TOPIC, trio.current_time()),
                 drive_s=store.syncs.typical_durations().drive_s,
                 folder=b"" if state == "failed" else store.cached_folder,
+                stalled_s=waited_s if waited_s >= STALLED_S_MIN else 0.0,
             )
         )
 
@@ -370,11 +380,11 @@ class ChunkServer:
         it."""
         while True:
             await sleep_while_idle(DRIVE_PROBE_INTERVAL_S)
-            self._threads.client_writes.append(began := time.monotonic())
+            self._threads.client_calls.append(began := time.monotonic())
             try:
                 await trio.to_thread.run_sync(self._store.probe, abandon_on_cancel=True)
             finally:
-                self._threads.client_writes.remove(began)
+                self._threads.client_calls.remove(began)
 
     async def _watch_disk(self) -> None:
         """Periodically check that the disk is still mounted and writable, and raise DiskGone once it is missing.
@@ -389,14 +399,13 @@ class ChunkServer:
                 return False
             self._store.check_mount()
             has_changed = self._under_replicated_flag.has_folder_changed()
-            began, space = time.monotonic(), self._read_disk_space()
-            self._space = (began, space) if space[0] == "ok" else None
+            self._space = time.monotonic(), self._read_disk_space()
             return True
 
         while await self._threads.read(check_still_mounted):
             if has_changed:
                 self._under_replicated_flag.record_change(of_folder=True)
-            if self._space is not None:
+            if self._space is not None and self._space[1][0] == "ok":
                 _, _, total, free, _ = self._space[1]
                 self._upkeep.record_free_space_state(is_nearly_full=self._limits.is_disk_nearly_full(total, free))
             await sleep_until_next_poll(

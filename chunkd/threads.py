@@ -37,13 +37,13 @@ class StoreThreads:
         self._listings = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
         self.write_began_at = 0.0
-        self.client_writes: list[float] = []
-        """The start times of the running client writes, oldest first."""
+        self.client_calls: list[float] = []
+        """The start times of the running client reads and writes, oldest first."""
 
     @property
     def client_wait_s(self) -> float:
-        """How long the oldest running client write has been running."""
-        return time.monotonic() - self.client_writes[0] if self.client_writes else 0.0
+        """How long the oldest running client read or write has been running."""
+        return time.monotonic() - self.client_calls[0] if self.client_calls else 0.0
 
     @property
     def has_free_write_thread(self) -> bool:
@@ -79,7 +79,7 @@ class StoreThreads:
 
         def on_thread_done(result: Outcome[T]) -> None:
             self._writes.release()
-            self.client_writes.remove(began)
+            self.client_calls.remove(began)
             self.budget.remove_waiting_client()
             on_outcome(result)
 
@@ -89,7 +89,7 @@ class StoreThreads:
         trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(on_thread_done, result))
         self._writes.acquire_nowait()
         self.write_began_at = began = time.monotonic()
-        self.client_writes.append(began)
+        self.client_calls.append(began)
         self.budget.add_waiting_client()
 
     async def run_background[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
@@ -110,16 +110,20 @@ class ClientThreads:
         return self._threads.has_free_write_thread
 
     async def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
-        with self._threads.budget.client_waiting():
-            return await self._threads.read(call, *arguments)
+        self._threads.client_calls.append(began := time.monotonic())
+        try:
+            with self._threads.budget.client_waiting():
+                return await self._threads.read(call, *arguments)
+        finally:
+            self._threads.client_calls.remove(began)
 
     async def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
-        self._threads.client_writes.append(began := time.monotonic())
+        self._threads.client_calls.append(began := time.monotonic())
         try:
             with self._threads.budget.client_waiting():
                 return await self._threads.write(call, *arguments)
         finally:
-            self._threads.client_writes.remove(began)
+            self._threads.client_calls.remove(began)
 
 
 async def _in_thread[*A, T](free: trio.Semaphore, call: Callable[[*A], T], *arguments: *A) -> T:

@@ -269,7 +269,7 @@ class Transfers:
                     if not stream.responded:
                         await stream.send_response(response)
                     if not read_ahead:
-                        chunk.read_ahead(offset, stop - offset)
+                        await self._threads.read(chunk.read_ahead, offset, stop - offset)
                         read_ahead = True
                     await self._threads.read(chunk.read_into, view, offset)
                 await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))

@@ -175,9 +175,19 @@ class Disk:
 
     def open_nowait(self, path: bytes) -> int:
         """Open a file for reading if the kernel has its whole path in memory, and raise BlockingIOError otherwise.
-        Linux before 5.12 raises another OSError."""
-        how = struct.pack("3Q", os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK, 0, _RESOLVE_CACHED)
+        Raises another OSError on Linux before 5.12, and for a file of another user."""
+        # Without O_NOATIME, even a read from the page cache waits for the file system's journal.
+        how = struct.pack("3Q", os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOATIME, 0, _RESOLVE_CACHED)
         return check_libc_result(libc.syscall(_OPENAT2, _AT_FDCWD, path, how, ctypes.c_size_t(len(how))))
+
+    def needs_drive_to_open(self, path: Path) -> bool:
+        """Return whether opening a file would read from its drive. Returns False on Linux before 5.12, which cannot
+        report that."""
+        how = struct.pack("3Q", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_CACHED)
+        if (fd := libc.syscall(_OPENAT2, _AT_FDCWD, bytes(path), how, ctypes.c_size_t(len(how)))) < 0:
+            return ctypes.get_errno() == errno.EAGAIN
+        os.close(fd)
+        return False
 
     def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
         """Read only from the page cache. May return fewer bytes than the file has.

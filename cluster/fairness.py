@@ -27,6 +27,10 @@ BACKGROUND_CALLER = ""
 current_caller = ContextVar("caller", default=BACKGROUND_CALLER)
 """The caller on whose behalf the current task runs. Tasks that a request starts inherit the value."""
 
+drive_stalled_at = trio.lowlevel.RunVar("drive_stalled_at", default=-inf)
+"""When this process last found a stalled drive. The requests that wait for that drive keep their resources, so a queue
+that makes no progress meanwhile does not indicate an overload."""
+
 _RECHECK_S = 1.0
 """How often a task waiting on a `FairSemaphore` checks for slots that became free without a call to `release`."""
 
@@ -94,7 +98,8 @@ class FairSemaphore:
     async def acquire(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
         """Wait for a slot, and return False if the deadline passes first. A cancelled call holds no slot.
 
-        With `follows_queue`, the timeout restarts whenever another task gets a slot, up to `QUEUE_WAIT_S_MAX` in total.
+        With `follows_queue`, the timeout restarts whenever another task gets a slot or a drive is stalled, up to
+        `QUEUE_WAIT_S_MAX` in total.
         """
         granted, began = trio.Event(), trio.current_time()
         wait_s = deadline - began
@@ -106,7 +111,8 @@ class FairSemaphore:
                     await granted.wait()
                 self._grant_slots_to_waiters()
                 if follows_queue:
-                    deadline = max(deadline, min(self._served_at + wait_s, began + QUEUE_WAIT_S_MAX))
+                    since = max(self._served_at, drive_stalled_at.get())
+                    deadline = max(deadline, min(since + wait_s, began + QUEUE_WAIT_S_MAX))
         except BaseException:
             if granted.is_set():
                 self.release(caller)

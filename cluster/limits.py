@@ -42,6 +42,16 @@ LIST_LIMIT_MAX = 1000
 UPLOAD_PARTS_MAX = 10_000
 """The highest part number, and so the maximum number of parts (S3: Amazon S3 multipart upload limits)."""
 
+DRIVE_WAIT_S = 45.0
+"""How long a request waits for a stalled drive if no other drive can do the work.
+
+Hard drives that spin up one after another need about half a minute, and common S3 clients time out after a minute.
+"""
+
+DRIVE_GIVE_UP_S = 300.0
+"""How long a drive that has worked may stall before its host moves the metadata mirrors to other drives. Each move
+copies the entire database."""
+
 BROKER_WAIT_S = 10.0
 """How long Kafka, NATS or an AMQP broker may take to accept a connection or a message before Trilith retries."""
 

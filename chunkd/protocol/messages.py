@@ -567,3 +567,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     Empty if they must request every read from the daemon."""
     awaits_count: bool = False
     """Whether reports of under-replicated chunks were lost, and the steward has not completed a replica scan since."""
+    stalled_s: float = 0.0
+    """How long the oldest running read or write has been waiting for the drive, or 0 if none is slow."""

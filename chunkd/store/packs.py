@@ -130,19 +130,18 @@ class Packs:
     # ---- reading
 
     def open_nowait(self, name: ChunkName) -> PackedChunk | None:
-        """Return a small packed chunk if it is in the page cache, and otherwise None. Opening the pack does not block,
-        because `run_maintenance` keeps the packs' names in the kernel's cache."""
+        """Return a small packed chunk if it is in the page cache, and otherwise None."""
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
             return None
         if record.length > PACKED_BYTES_MAX:
             return None
         data = memoryview(bytearray(record.size))
-        with (
-            suppress(OSError, Corrupt),
-            PackFile(self._disk, self._layout.pack_path(pack := self._pack_id(record))) as file,
-        ):
-            if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has_record(record):
-                return PackedChunk(pack, record, data)
+        with suppress(OSError, Corrupt):
+            if self._disk.needs_drive_to_open(path := self._layout.pack_path(pack := self._pack_id(record))):
+                return None
+            with PackFile(self._disk, path) as file:
+                if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has_record(record):
+                    return PackedChunk(pack, record, data)
         return None
 
     def open_chunk_while_table_loads(self, name: ChunkName) -> PackedChunk | None:

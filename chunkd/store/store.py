@@ -525,12 +525,12 @@ class Store:
     def _open_file_nowait(self, name: ChunkName) -> FileChunk | None:
         """Open the file of a recently opened chunk without blocking. Return None for any other chunk.
 
-        The directory entry of such a chunk is in the kernel's cache, so looking it up costs less than a thread switch.
+        The directory entry of such a chunk is usually cached, so looking it up costs less than a thread switch.
         """
-        if name not in self._opened:
+        if name not in self._opened or self._disk.needs_drive_to_open(path := self._layout.chunk_path(name)):
             return None
         try:
-            fd = self._disk.open_readonly(self._layout.chunk_path(name))
+            fd = self._disk.open_readonly(path)
         except OSError:
             return None
         try:

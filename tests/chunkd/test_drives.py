@@ -14,7 +14,7 @@ from chunkd.store.layout import format_disk
 from cluster.config import dump
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
-from cluster.limits import MIB, Limits, Timings
+from cluster.limits import MIB, Limits
 from tests.chunkd.daemon import make_config, soon
 from tests.chunkd.transfers import get, put
 from tests.polling import TIMEOUT_S, until
@@ -119,11 +119,8 @@ async def test_a_frozen_drive_is_read_while_writes_pile_up(disk):
 
 @pytest.mark.parametrize("kind", ["ext4"])
 async def test_a_frozen_drive_is_noticed_without_a_write(disk):
-    config = replace(disk.config, timings=Timings(transfer_idle_s=1))
-    await trio.Path(config.base, "cluster.toml").write_text(dump(config))
-    async with disk.running(
-        ("-c", "from chunkd import __main__, server; server.DRIVE_PROBE_INTERVAL_S = 0.1; __main__.main()")
-    ):
+    short = "server.DRIVE_PROBE_INTERVAL_S, server.DRIVE_WAIT_S = 0.1, 1"
+    async with disk.running(("-c", f"from chunkd import __main__, server; {short}; __main__.main()")):
         await disk.serves("ok")
         with disk.drives.frozen(disk.drive):
             await until(disk.status, lambda status: "frozen" in status.reason)

@@ -28,7 +28,7 @@ from math import inf
 import trio
 
 from cluster.errors import Refused, Unavailable
-from cluster.fairness import QUEUE_WAIT_S_MAX, FairQueue, current_caller, is_within_fair_share
+from cluster.fairness import QUEUE_WAIT_S_MAX, FairQueue, current_caller, drive_stalled_at, is_within_fair_share
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
@@ -316,7 +316,8 @@ class BufferPool:
         try:
             while loan.buffer is None:
                 until = min(
-                    max(began, kind.waiting.served_at) + self._wait_s, began + max(QUEUE_WAIT_S_MAX, self._wait_s)
+                    max(began, kind.waiting.served_at, drive_stalled_at.get()) + self._wait_s,
+                    began + max(QUEUE_WAIT_S_MAX, self._wait_s),
                 )
                 if trio.current_time() >= until:
                     raise self._slow_down_error(until - began)

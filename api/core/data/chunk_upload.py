@@ -7,6 +7,9 @@ file. The chunk counts as stored once the files that were fsynced in this reques
 buffer, so they are cancelled soon if an upload is waiting for memory. A committed chunk with missing or misplaced files
 is reported to the steward.
 
+A disk whose put has timed out may only be spinning up. It is tried again until the chunk is durable, for as long as
+`Nodes.may_wait_for_drive` allows.
+
 In a cluster with two zones, the files in one zone can make a chunk durable. The upload still waits for its files in the
 other zone, unless their disks are failing or do not respond for `DOWN_S`.
 
@@ -27,7 +30,7 @@ import trio
 from api.core.data.buffers import Buffer, BufferPool
 from api.core.data.coding.fragments import Fragment
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
-from api.core.data.nodes import Nodes
+from api.core.data.nodes import STALL_RETRY_S, TIMEOUT_CODES, Nodes
 from api.core.data.spool import SpoolFolder
 from api.core.data.write_targets import write_refused_error
 from api.runtime.http.records import record
@@ -136,11 +139,13 @@ class ChunkUpload(abc.ABC):
         self._uploads_per_disk = len(similar) * scheme.disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
         self._space = space
-        self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
+        self._began = trio.current_time()
+        self._deadline = self._began + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
         # The value is None for the put of a small replica or fragment, which cannot be cancelled.
         self._running: dict[DiskPut, trio.CancelScope | Call | None] = {}
-        self._errors: list[str] = []
+        self._timed_out: set[bytes] = set()  # the disks that will be tried again
+        self._errors: dict[str, str] = {}  # the last error of each daemon
         self._full: list[bytes] = []
         self._decided = trio.Event()
         self._durable_at = 0.0
@@ -268,19 +273,20 @@ class ChunkUpload(abc.ABC):
                 self._both_zones and self._should_wait_for_both_zones(self._both_zones)
             ):
                 self._decided.set()
+                self._timed_out = set()
                 self._durable_at = trio.current_time()
                 if self._shared.buffers.chunk_buffer_waiters:
                     self.cancel_transfers_soon()
                 elif self._chunk is not None:
                     self._shared.stragglers[self] = None
-            elif not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):
+            elif not self._timed_out and not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):
                 text, disks = self._explain_too_few_disks(chosen)
                 with_space = self._zones.is_durable(self._scheme, disks + self._full)
-                reasons = "; ".join(self._errors) or "no other disk is up"
+                reasons = "; ".join(map(": ".join, self._errors.items())) or "no other disk is up"
                 self._failure = write_refused_error(f"{text}: {reasons}", is_for_lack_of_space=with_space)
                 self._decided.set()
                 self.cancel_transfers()
-        if not self._running:
+        if not (self._running or self._timed_out):
             self._usable.clear()
         self._maybe_release_buffer()
 
@@ -308,10 +314,25 @@ class ChunkUpload(abc.ABC):
         self._both_zones = None
         self._advance_upload()
 
+    async def _retry_when_drive_responds(self, node: ChunkClient) -> None:
+        nodes = self._shared.nodes
+        while True:
+            await trio.sleep(STALL_RETRY_S)
+            if node.disk_id not in self._timed_out or not nodes.may_wait_for_drive(node, self._began):
+                break
+            if not nodes.is_stalled(node):
+                self._usable[node.disk_id] = node
+                self._deadline = trio.current_time() + self._shared.config.timings.request_deadline_s
+                break
+        self._timed_out.discard(node.disk_id)
+        if not self._decided.is_set():
+            self._advance_upload()
+
     def _cancel_transfers_at(self, healthy_at: float) -> None:
         """Start no more transfers. Cancel transfers to failing disks immediately, and the others at the time
         `healthy_at`."""
         self._usable.clear()
+        self._timed_out = set()
         for put, transfer in self._running.items():
             deadline = -inf if put.disk_id in self._failing else healthy_at
             if isinstance(transfer, Call):
@@ -321,7 +342,7 @@ class ChunkUpload(abc.ABC):
         self._maybe_release_buffer()
 
     def _maybe_release_buffer(self) -> None:
-        if not self._usable and self._chunk is not None and set(self._running.values()) <= {None}:
+        if not (self._usable or self._timed_out) and self._chunk is not None and set(self._running.values()) <= {None}:
             self._chunk.buffer.release()
             self._chunk = None
             self._shared.stragglers.pop(self, None)
@@ -417,11 +438,19 @@ class ChunkUpload(abc.ABC):
     def _record_put_error(self, node: ChunkClient, put: DiskPut, error: Exception) -> None:
         name = self.files[put.number][0]
         if not isinstance(error, TrilithError):
-            self._errors.append(f"{node.name}: {type(error).__name__}")
+            self._errors[node.name] = type(error).__name__
             _log.error("put_failed", node=node.name, chunk=name.hex(), exc_info=error)
             return
         self._shared.nodes.back_off_from_daemon(node)
-        self._errors.append(f"{node.name}: {error.code}: {error.message}")
+        self._errors[node.name] = f"{error.code}: {error.message}"
         if error.code == "DiskFull":
             self._full.append(node.disk_id)
+        elif (
+            error.code in TIMEOUT_CODES
+            and node.disk_id in self._usable
+            and not (self._decided.is_set() or self._shared.nursery.cancel_scope.cancel_called)
+            and self._shared.nodes.may_wait_for_drive(node, self._began)
+        ):
+            self._timed_out.add(node.disk_id)
+            self._shared.nursery.start_soon(self._retry_when_drive_responds, node)
         _log.warning("put_failed", node=node.name, chunk=name.hex(), code=error.code, reason=error.message)

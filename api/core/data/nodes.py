@@ -16,6 +16,8 @@ Rules:
   write is refused at its start if the last statuses show that too few disks can accept a chunk
   (`api.core.data.write_targets`).
 * Reads go to the least busy and fastest disk that has the chunk.
+* A disk whose drive is stalled comes last too. If no other disk can do the work, a request retries after each timeout
+  for `DRIVE_WAIT_S`, but only while the daemon answers its polls. So a lost host delays no error.
 """
 
 import math
@@ -51,8 +53,10 @@ from chunkd.protocol.poll_schedule import POLLS_MAX, PollSchedule
 from chunkd.protocol.slow_detector import SlowDaemonDetector
 from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.fairness import drive_stalled_at
 from cluster.identity import NodeIdentity
 from cluster.idle import TICK_S, is_idle, record_activity, sleep_while_idle
+from cluster.limits import DRIVE_WAIT_S
 from cluster.log import get_logger
 from cluster.placement import choose_caching_disk
 from cluster.ports import routable_host_of
@@ -62,6 +66,12 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 
 _log = get_logger("nodes")
+
+TIMEOUT_CODES = frozenset({"DeadlineExceeded", "TransferStalled", "Overloaded"})
+"""The errors with which the calls to a daemon fail while its drive is stalled."""
+
+STALL_RETRY_S = 0.5
+"""The pause before a request tries a disk again after a timeout."""
 
 _BACKOFF_S = 3.0
 """How long other daemons are preferred after a daemon has failed or did not respond (not measured)."""
@@ -195,6 +205,11 @@ class Nodes:
         """Wait until every disk of the configuration is registered."""
         await self._all_registered.wait()
 
+    def has_disks_to_register(self, registered: Iterable[Disk]) -> bool:
+        """Return whether a daemon has no disk among the `registered` disks, and needs no operator to get one."""
+        known = {word for disk in registered for word in (disk.disk_id, disk.node)} | self._unused
+        return any(known.isdisjoint((node.disk_id, node.name)) for node in self._nodes.values())
+
     async def wait_for_first_status(self, name: str | None = None) -> None:
         """Wait for the first status of the named daemon. Without a name, wait for all daemons that the metadata
         lists."""
@@ -324,6 +339,16 @@ class Nodes:
         """Return whether a read from this disk is likely to get a response."""
         node = self._nodes.get(disk_id)
         return node is not None and node.connected and not self._is_backing_off(disk_id, trio.current_time())
+
+    def is_stalled(self, node: ChunkClient) -> bool:
+        """Return whether the daemon's drive has been stalled for so long that transfers time out."""
+        return (status := self.last_status(node)) is not None and status.stalled_s > self._timings.transfer_idle_s
+
+    def may_wait_for_drive(self, node: ChunkClient, since: float) -> bool:
+        """Return whether a request that has been waiting since this time should try a disk again after a timeout."""
+        if (status := self.last_status(node)) is None or not self._is_up(node) or self._has_stopped_responding(node):
+            return False
+        return max(status.stalled_s, trio.current_time() - since) < DRIVE_WAIT_S
 
     def record_put_duration(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Record the duration of a put, relative to the fastest put of the same chunk, in order to detect slow disks.
@@ -599,6 +624,11 @@ class Nodes:
             record_activity()  # a process has stopped polling this daemon; it may be the steward, so leave idle mode
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
+        if status.stalled_s:
+            if status.stalled_s < DRIVE_WAIT_S:
+                drive_stalled_at.set(trio.current_time())
+            if self.is_stalled(node):
+                self.back_off_from_daemon(node)
         if status.is_traced:
             self.traced.unpark_all()
         return status
@@ -614,4 +644,4 @@ class Nodes:
 
 def _daemon_status_needs_attention(status: NodeStatus) -> bool:
     needs_repair = status.short or status.awaits_count or status.bad or status.missing
-    return status.state != "ok" or bool(status.nearly_full or needs_repair)
+    return status.state != "ok" or bool(status.nearly_full or status.stalled_s or needs_repair)

@@ -196,7 +196,7 @@ class Reader:
                 piece = pages.decryption.decrypt_piece(start, piece)
                 return DirectDownload(piece, iter(()), start, stop, loan.retain(), download_from)
         except TrilithError as error:
-            fault = "slow" if error.code == "DeadlineExceeded" else classify_read_error(error)
+            fault = classify_read_error(error)
             self._create_read_context(space, trace_id).record_fault(chunk_id, node, fault, error.message)
             return download_from(start, {node.disk_id: fault})
         finally:

@@ -8,19 +8,20 @@ Rules:
 * A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
   still yield the entire chunk.
 * When all disks have failed at an offset, the chunk's list of disks is read again once, and the unlisted disks are
-  queried. Next, the slow disks are retried without the timeout. After that, the read fails. The error is Corrupt
-  (NoGoodCopy) if every replica was corrupt or missing, Unavailable (NoCopyReached) if a replica may be intact, or
-  Unavailable (ObjectGone) if the object was deleted and its chunks are being removed.
+  queried. Next, the read waits for the slow disks, and continues from the first that responds (`SlowDiskWait`).
+* After that, the read fails. The error is Corrupt (NoGoodCopy) if every replica was corrupt or missing, Unavailable
+  (NoCopyReached) if a replica may be intact, or Unavailable (ObjectGone) if the object was deleted and its chunks are
+  being removed.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from math import inf
-from typing import Literal, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 import trio
 
-from api.core.data.nodes import Nodes
+from api.core.data.nodes import STALL_RETRY_S, TIMEOUT_CODES, Nodes
 from api.core.data.read_timeouts import SharedReadTimeouts
 from api.core.data.segments import Segment
 from chunkd.protocol.client import ChunkClient
@@ -82,8 +83,66 @@ class ReadContext:
         return f"{node.name}: {fault}: {reason}"
 
 
+class SlowRead(NamedTuple):
+    """The read of a replica or fragment that has timed out. `end` is the end of the requested range."""
+
+    node: ChunkClient
+    file_id: bytes
+    end: int
+
+
+class SlowDiskWait:
+    """The wait of one read for disks that may be spinning up, after all other disks have failed."""
+
+    def __init__(self, context: ReadContext) -> None:
+        self._context = context
+        self._began = inf
+
+    async def reads_to_retry(self, reads: list[SlowRead], needed: int = 1) -> list[SlowRead]:
+        """Return the reads to repeat without the short timeout, or an empty list if it is time to give up.
+
+        If there are more than `needed`, this waits for all their disks concurrently, and returns those that respond
+        first. So a disk that hangs does not delay a read that another disk can serve.
+        """
+        while reads:
+            if self._began == inf:
+                self._began = trio.current_time()
+            elif reads := [one for one in reads if self._context.nodes.may_wait_for_drive(one.node, self._began)]:
+                await trio.sleep(STALL_RETRY_S)
+            if len(reads) <= needed:
+                break
+            if responded := await self._first_to_respond(reads, needed):
+                return responded
+        return reads
+
+    async def _first_to_respond(self, reads: list[SlowRead], needed: int) -> list[SlowRead]:
+        context, responded = self._context, list[SlowRead]()
+        deadline = trio.current_time() + context.timings.transfer_idle_s
+
+        async def probe(read: SlowRead) -> None:
+            try:  # read the last byte, which is the least likely to be cached
+                async with read.node.get(
+                    read.file_id, read.end - 1, 1, deadline=deadline, trace_id=context.trace_id, space=context.space
+                ) as pieces:
+                    await anext(pieces, None)
+            except TrilithError as error:
+                if error.code in TIMEOUT_CODES:
+                    return
+            responded.append(read)
+            if len(responded) >= needed:
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for read in reads:
+                nursery.start_soon(probe, read)
+        return responded
+
+
 def classify_read_error(error: TrilithError) -> Fault:
-    """Classify the error of a read from a disk as a corrupt replica, a missing replica or an unreachable disk."""
+    """Classify the error of a read from a disk as a corrupt replica, a missing replica, or a slow or unreachable
+    disk."""
+    if error.code in TIMEOUT_CODES:
+        return "slow"
     return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
 
 
@@ -105,22 +164,24 @@ async def read_chunk_block_hashes(chunk_id: bytes, holders: tuple[bytes, ...], c
     Raises Corrupt (NoGoodCopy) if every replica is corrupt or missing, and Unavailable (NoCopyReached) if a disk cannot
     be reached.
     """
-    faults: list[tuple[Fault, str]] = []
+    failed: dict[ChunkClient, tuple[Fault, str]] = {}
     nodes = context.nodes.candidate_daemons_for_read(holders)
-    if len(nodes) < len(holders):
+    wait, wait_s = SlowDiskWait(context), context.timings.slow_replica_s
+    while nodes:
+        for node in nodes:
+            deadline = trio.current_time() + wait_s
+            try:
+                stat = await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)
+            except TrilithError as error:
+                fault = classify_read_error(error)
+                failed[node] = fault, context.record_fault(chunk_id, node, fault, error.message)
+            else:
+                return stat.hashes
+        slow = [SlowRead(node, chunk_id, 1) for node, (fault, _) in failed.items() if fault == "slow"]
+        nodes, wait_s = [one.node for one in await wait.reads_to_retry(slow)], context.timings.transfer_idle_s
+    faults = [*failed.values()]
+    if len(failed) < len(holders):
         faults.append(("unreachable", "a replica is on a disk that this process does not know"))
-    for node in nodes:
-        wait_s = context.timings.transfer_idle_s if node is nodes[-1] else context.timings.slow_replica_s
-        deadline = trio.current_time() + wait_s
-        try:
-            return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
-        except TrilithError as error:
-            faults.append(
-                (
-                    classify_read_error(error),
-                    context.record_fault(chunk_id, node, classify_read_error(error), error.message),
-                )
-            )
     raise unreadable_chunk_error(
         chunk_id, f"the block checksums of chunk {chunk_id.hex()} could not be read from any replica", faults, context
     )
@@ -150,6 +211,7 @@ class ReplicaReader:
         self._failed: dict[bytes, tuple[Fault, str]] = {}  # the disks that have failed at the current offset
         self._failures = dict.fromkeys(context.known_faults, 1)  # the number of failures of each disk, at any offset
         self._pending: memoryview | None = None
+        self._wait: SlowDiskWait | None = None  # the wait at the current offset
 
     @property
     def faults(self) -> set[Fault]:
@@ -168,8 +230,8 @@ class ReplicaReader:
                     if error.code == "ObjectGone":
                         raise
                     doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
-            elif slow := [node for node in self._daemons_in_read_order() if self._failed[node.disk_id][0] == "slow"]:
-                await self._forward_replica_bytes_to_sink(slow[0], sink, without_timeout=True)
+            elif slow := await self._wait_for_slow_disks():
+                await self._forward_replica_bytes_to_sink(slow[0].node, sink, without_timeout=True)
             else:
                 if len(self._daemons_in_read_order()) < len(self._holders):
                     doubts.append(("unreachable", "a replica is on a disk that this process does not know"))
@@ -189,6 +251,11 @@ class ReplicaReader:
                 min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, without_timeout=False
             )
         return True
+
+    async def _wait_for_slow_disks(self) -> list[SlowRead]:
+        self._wait = self._wait or SlowDiskWait(self._context)
+        slow = [node for node in self._daemons_in_read_order() if self._failed[node.disk_id][0] == "slow"]
+        return await self._wait.reads_to_retry([SlowRead(node, self._chunk_id, self._end) for node in slow])
 
     def _daemons_in_read_order(self) -> list[ChunkClient]:
         if len(self._holders) == 1:  # a single disk is the usual case for an erasure-coded fragment
@@ -268,6 +335,7 @@ class ReplicaReader:
         self.offset += len(piece)
         assert self.offset <= self._end, "a node sent more than was requested"
         self._failed.clear()
+        self._wait = None
 
     def _record_fault(self, node: ChunkClient, fault: Fault, reason: str) -> None:
         self._failed[node.disk_id] = fault, self._context.record_fault(self._chunk_id, node, fault, reason)

@@ -8,8 +8,8 @@ Rules:
   same offsets in k other fragments. The window spans only the blocks that the range needs. It also serves the following
   data fragments, so a read of an entire stripe transfers each fragment only once.
 * Decoded blocks are verified against the chunk's id, using the block hashes in a fragment's trailer.
-* If fewer than k fragments can be read, their disks are looked up again, and slow disks are retried without the
-  timeout. After that, the read fails as described in `api.core.data.replica_reader`.
+* If fewer than k fragments can be read, their disks are looked up again, and the read waits for the slow
+  disks. After that, the read fails as described in `api.core.data.replica_reader`.
 * A window is released when the client pauses, because it holds a lot of memory.
 """
 

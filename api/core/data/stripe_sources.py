@@ -10,7 +10,15 @@ import trio
 
 from api.core.data.buffers import Buffer
 from api.core.data.coding.fragments import StripeLayout, matches_data_fragment_id
-from api.core.data.replica_reader import GET_DEADLINE_S, Fault, ReadContext, classify_read_error, unreadable_chunk_error
+from api.core.data.replica_reader import (
+    GET_DEADLINE_S,
+    Fault,
+    ReadContext,
+    SlowDiskWait,
+    SlowRead,
+    classify_read_error,
+    unreadable_chunk_error,
+)
 from chunkd.protocol.chunk_format import chunk_mismatch_reason
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
@@ -61,6 +69,7 @@ class StripeFragmentReader:
         self._look_up = look_up
         self._hashes: bytes | None = None
         self._faults: list[tuple[Fault, str]] = []
+        self._slow: dict[SlowRead, int] = {}  # the reads of the last attempt that timed out, with their fragment index
 
     def is_fragment_likely_readable(self, index: int) -> bool:
         """Return whether a fragment is likely to be readable: it has not failed, and one of its disks responds."""
@@ -110,7 +119,7 @@ class StripeFragmentReader:
                     return not slots
                 window.stop = common
 
-        await self._attempt_read_with_retry(attempt)
+        await self._attempt_read_with_retry(attempt, lambda: len(slots))
 
     async def read_block_hashes(self) -> bytes:
         """Return the chunk's verified block hashes, read from the trailer of any fragment."""
@@ -122,7 +131,7 @@ class StripeFragmentReader:
             return False
 
         if self._hashes is None:
-            await self._attempt_read_with_retry(attempt)
+            await self._attempt_read_with_retry(attempt, lambda: 1)
         assert self._hashes is not None
         return self._hashes
 
@@ -167,26 +176,45 @@ class StripeFragmentReader:
 
         return sorted(range(self.stripe.scheme.disks), key=sort_key)
 
-    async def _attempt_read_with_retry(self, attempt: Callable[..., Awaitable[bool]]) -> None:
-        """Run an attempt. If it fails, look up the fragments' disks again and retry without the slow-disk timeout.
+    async def _attempt_read_with_retry(
+        self, attempt: Callable[..., Awaitable[bool]], missing: Callable[[], int]
+    ) -> None:
+        """Run an attempt. If it fails, look up the fragments' disks again, and then wait for the slow disks.
 
-        Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached) if the retry fails too.
+        `missing` returns how many more fragments are needed. Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached)
+        if the retries fail too.
         """
+        self._slow = {}
         if await attempt(without_timeout=False):
             return
-        self._faults.clear()
+        before, wait, doubts = self.stripe, SlowDiskWait(self._context), list[tuple[Fault, str]]()
         try:
-            before, self.stripe = self.stripe, await self._look_up(self.stripe)
+            self.stripe = await self._look_up(self.stripe)
             self.suspects = {
                 i: slow for i, slow in self.suspects.items() if before.holders[i] == self.stripe.holders[i]
             }
         except (Unavailable, OutcomeUnknown) as error:  # continue with the disks that are already known
             if error.code == "ObjectGone":
                 raise
-            self._faults.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
-        if not await attempt(without_timeout=True):
-            text = f"fewer than {self.stripe.scheme.k} fragments of chunk {self.stripe.chunk_id.hex()} could be read"
-            raise unreadable_chunk_error(self.stripe.chunk_id, text, self._faults, self._context)
+            doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
+        if not self._slow or before.holders != self.stripe.holders:
+            self._faults, self._slow = [], {}
+            if await attempt(without_timeout=False):
+                return
+        while await self._wait_for_slow_disks(wait, missing()):
+            self._faults, self._slow = [], {}
+            if await attempt(without_timeout=True):
+                return
+        text = f"fewer than {self.stripe.scheme.k} fragments of chunk {self.stripe.chunk_id.hex()} could be read"
+        raise unreadable_chunk_error(self.stripe.chunk_id, text, doubts + self._faults, self._context)
+
+    async def _wait_for_slow_disks(self, wait: SlowDiskWait, needed: int) -> bool:
+        """Wait for the disks that have timed out, and prefer those that respond. Return whether to try again."""
+        slow = self._slow
+        responded = await wait.reads_to_retry([*slow], needed)
+        for read in responded:
+            self.suspects.pop(slow[read], None)
+        return bool(responded)
 
     async def _read_trailer(self, index: int, *, without_timeout: bool) -> bytes | None:
         """Read the chunk's block hashes from a fragment's trailer, and cache them.
@@ -219,7 +247,9 @@ class StripeFragmentReader:
             )
             got += more
             if fault is not None:
-                is_slow |= fault[0] == "slow"
+                if fault[0] == "slow":
+                    is_slow = True
+                    self._slow[SlowRead(node, fragment.fragment_id, start + length)] = index
                 self._faults.append((fault[0], context.record_fault(fragment.fragment_id, node, *fault)))
         if got < length:
             self.suspects[index] = is_slow

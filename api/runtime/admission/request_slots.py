@@ -50,7 +50,7 @@ LARGE_DOCUMENT_BYTES = 16 * KIB
 
 LARGE_DOCUMENT_WAIT_S = 20.0
 """How long a request waits for one of the limited slots for holding a large XML or JSON body, or a listing, in
-memory."""
+memory, while the queue makes no progress."""
 
 SLOW_AFTER_S = 0.25
 """How far a request body may fall behind `SLOW_UPLOAD_BYTES_PER_S` before its upload counts as slow."""
@@ -266,7 +266,9 @@ async def acquire_large_document_slot() -> float:
     ):
         return 0.0
     caller, began = ticket.caller or client_network(ticket.client), trio.current_time()
-    if not slots.acquire_nowait(caller) and not await slots.acquire(caller, began + LARGE_DOCUMENT_WAIT_S):
+    if not slots.acquire_nowait(caller) and not await slots.acquire(
+        caller, began + LARGE_DOCUMENT_WAIT_S, follows_queue=True
+    ):
         message = (
             f"the server's memory limit allows only {slots.most()} concurrent listings or large request bodies; "
             "try again"

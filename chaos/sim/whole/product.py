@@ -93,6 +93,7 @@ def _replace_system_calls() -> None:
     replace_in_all_modules(disk.allocate, files.allocate)
     replace_attributes(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), set_direct_io=do_nothing)
     replace_attributes(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
+    replace_attributes(disk.Disk, needs_drive_to_open=lambda _self, _path: False)
     replace_in_all_modules(
         folder_for_cached_reads, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7)
     )

@@ -1,6 +1,7 @@
 """Chunks in the page cache of this host are read without their daemon, and are verified all the same."""
 
 import errno
+import fcntl
 import os
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -139,6 +140,10 @@ def test_a_folder_is_offered_only_if_its_files_open_without_a_wait(tmp_path, mon
     if folder := folder_for_cached_reads(tmp_path):  # unless the kernel is old
         with pytest.raises(BlockingIOError):
             Disk().open_nowait(folder + b"/never-looked-up")
+        assert [*map(Disk().needs_drive_to_open, (tmp_path, tmp_path / "never-looked-up"))] == [False, True]
+        flags = fcntl.fcntl(fd := Disk().open_nowait(folder), fcntl.F_GETFL)
+        os.close(fd)
+        assert flags & os.O_NOATIME
     for number in (errno.ENOSYS, errno.EPERM, errno.EINVAL):  # two sandboxes, and a kernel before 5.12
         monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(number, "refused")))
         assert folder_for_cached_reads(tmp_path) == b""

@@ -177,7 +177,8 @@ async def test_other_disks_replace_those_that_fail(tmp_path):
 
 
 @pytest.mark.parametrize("is_dying", [True, False])
-async def test_a_write_fails_if_two_daemons_never_answer(tmp_path, is_dying):
+async def test_a_write_fails_if_two_daemons_never_answer(tmp_path, is_dying, monkeypatch):
+    monkeypatch.setattr("api.core.data.nodes.DRIVE_WAIT_S", 0)
     async with with_one_object(tmp_path) as (w, _, _):
 
         async def end_calls():
