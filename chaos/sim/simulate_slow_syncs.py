@@ -7,7 +7,7 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import START_S, World
 from chaos.sim.oracle.invariants import Violation
 from chaos.sim.simulate import Outcome
-from metaraft.raft.core import HUNG_SYNC_S
+from metaraft.raft.messages import HUNG_SYNC_S
 
 SYNCS = 8
 """The length of the phase with slow disks, as a multiple of the sync time."""

@@ -43,7 +43,7 @@ _KEY_BYTES = 1024  # size of the bitmap of recently changed keys; a busy followe
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
-_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBqq?")
+_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBqq??f")
 _CHECKSUM = struct.Struct("<I")
 _CRC32_RESIDUE = 0x2144DF1C  # the CRC32 of any data that ends with its own correct CRC32
 
@@ -60,6 +60,8 @@ class Notice(NamedTuple):
     * `majority`: the size of a majority in that membership.
     * `applied`: the applied index of the database, or `NOT_OFFERED`.
     * `is_large`: whether the database is too large for the page cache (`metaraft.rows.cold_pages`).
+    * `may_stall`: whether the member's drive may have spun down, or is stalled.
+    * `stalled_s`: how long the member has been waiting for a slow sync, or 0.
     """
 
     term: int
@@ -71,6 +73,8 @@ class Notice(NamedTuple):
     applied: int
     commit: int = 0
     is_large: bool = False
+    may_stall: bool = False
+    stalled_s: float = 0.0
 
 
 class DirectReadOffer(msgspec.Struct, frozen=True, array_like=True):
@@ -122,6 +126,8 @@ class NoticeEncoder:
         *,
         offered: bool,
         is_large: bool = False,
+        may_stall: bool = False,
+        stalled_s: float = 0.0,
     ) -> bytes:
         """Encode the Raft state that a member publishes (a `Notice`), for a database that is at index `applied` and may
         lack the writes to `unapplied_keys`."""
@@ -137,8 +143,8 @@ class NoticeEncoder:
         readable = status.may_read and applied >= self._inherited
         index = membership.index if votes else NO_VOTE
         lacking, applied = self._lacking, applied if offered else NOT_OFFERED
-        notice = status.term, index, readable, now, lacking, self._majority, applied, status.commit, is_large
-        return encode_notice(notice)
+        notice = status.term, index, readable, now, lacking, self._majority, applied, status.commit
+        return encode_notice((*notice, is_large, may_stall, stalled_s))
 
 
 def key_to_bitmap(key: str) -> int:
@@ -187,8 +193,8 @@ def find_confirmed_leader(notices: Sequence[Notice | None], not_before: float) -
     """Return the position in `notices` (the members' published Raft states) of a `readable` leader whose term and
     membership a majority shares, or None.
 
-    Each notice must come from a different member. Notices older than `not_before` are ignored, so that a hung member
-    makes reads fail just as it makes writes fail.
+    Each notice must come from a different member. Notices older than `not_before` are ignored, so that a hung process
+    makes reads fail just as it makes writes fail. A member that only waits for its drive keeps renewing its notice.
     """
     position, at = _find_leader_and_confirmation_time(*notices)
     return position if at >= not_before else None

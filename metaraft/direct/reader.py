@@ -7,6 +7,7 @@ Rules:
   only if that connection is still open after the notice was read. Otherwise a new process of the member may have voted
   since.
 * A listing waits until a database has applied its read index, because running it would cost the leader milliseconds.
+* While the leader's drive is stalled, a follower on this host answers at the leader's commit index.
 * When in doubt, the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
   database yet, if the member runs another version, and after any error. So a corrupt row is always handled by the
   member.
@@ -30,6 +31,7 @@ from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.idle import sleep_while_idle
+from cluster.limits import DRIVE_WAIT_S
 from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
@@ -43,6 +45,7 @@ from metaraft.direct.notices import (
     Notice,
     confirmed_read_index,
     decode_notice,
+    find_confirmed_leader,
     find_readable_local_member,
     has_member_applied_index,
     is_leader_answer_current,
@@ -81,6 +84,9 @@ enough time to send the query to the leader instead."""
 SLOW_PATH_BACKOFF_S = 2.0
 """After one way of serving direct reads (reads that bypass Raft) has been too slow, it is avoided for this long."""
 
+STALLED_LEADER_S = 0.3
+"""How long a sync of a leader on this host must last before its waiting reads move to a follower on this host."""
+
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
 LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota})
@@ -97,6 +103,8 @@ _decode_offer = msgspec.msgpack.Decoder(DirectReadOffer).decode
 class DirectReader:
     """Serves one process's queries directly from members' databases. Implements
     `metaraft.protocol.client.DirectReads`."""
+
+    queries = frozenset[type]({GetObject, *LISTINGS, *LOOKUPS})
 
     def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
         self._config = config
@@ -127,7 +135,7 @@ class DirectReader:
         """Try to answer a query without going through Raft. Return None if the caller must send it to the leader
         instead."""
         kind = type(query)
-        if not (kind is GetObject or kind in LISTINGS or kind in LOOKUPS):
+        if kind not in self.queries:
             return None
         members, notices = self._local_raft_states()
         majority = quorum_size_if_readable(*notices)
@@ -164,6 +172,34 @@ class DirectReader:
             return None
         return await self._read_local_database(*offered, self._run_frequent_query, query, space, known)
 
+    def drive_stall_s(self) -> float:
+        """Return how long the drive of a member on this host has been stalled, or 0."""
+        members, notices = self._local_raft_states()
+        not_before = self._clock() - self._age_s_max
+        syncs_s = [one.stalled_s for one in notices if one and one.at >= not_before and one.stalled_s <= DRIVE_WAIT_S]
+        return max([0.0, *syncs_s, *(one.readers.stalled_s for one in members)])
+
+    def can_bypass_stalled_leader(self) -> bool:
+        """Return whether the leader waits for its drive, and another member on this host does not."""
+        return self._substitute_for_stalled_leader() is not None
+
+    async def bypass_stalled_leader(self, query: Query[Any], space: int, known: int) -> DirectReadResult | None:
+        """Have a follower on this host answer a query in place of a stalled leader. Return None if that fails."""
+        if (substitute := self._substitute_for_stalled_leader()) is None:
+            return None
+        return await self._query_member(*substitute, query, space, known)
+
+    def _substitute_for_stalled_leader(self) -> tuple[Channel, int] | None:
+        """Return a follower on this host whose drive works, and the read index, if the leader's drive is stalled."""
+        members, notices = self._local_raft_states()
+        at = find_confirmed_leader(notices, not_before := self._clock() - self._age_s_max)
+        if at is None or (leader := notices[at]) is None or leader.stalled_s < STALLED_LEADER_S:
+            return None
+        for member, notice in zip(members, notices, strict=True):
+            if notice and notice.term == leader.term and notice.at >= not_before and not notice.stalled_s:
+                return member.channel, leader.commit
+        return None
+
     def _best_local_member(self, index: int) -> tuple[LocalMember, Notice] | None:
         """Return the member on this host whose database is best for a read at `index`, with its published Raft state.
 
@@ -185,12 +221,12 @@ class DirectReader:
         if notice is None or member not in self._members:
             return None
         readers = member.readers
-        readers.pages.is_large = notice.is_large
+        readers.pages.is_large, readers.pages.may_stall = notice.is_large, notice.may_stall
         try:
             try:
                 found = readers.read_nowait(read, *arguments)
             except MayBlock:
-                if trio.current_time() < self._threads_from:
+                if trio.current_time() < self._threads_from or (notice.stalled_s and self.can_bypass_stalled_leader()):
                     return None
                 with trio.fail_after(WAIT_S_MAX):
                     found = await readers.read_in_thread(read, *arguments)
@@ -257,8 +293,13 @@ class DirectReader:
         if not followers:
             return None
         follower = min(followers, key=lambda channel: self._skipped_until.get(channel.peer, -inf))
+        return await self._query_member(follower, index, query, space, known)
+
+    async def _query_member(
+        self, member: Channel, index: int, query: Query[Any], space: int, known: int
+    ) -> DirectReadResult | None:
         response = await self._request_read_at_index(
-            follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known))
+            member, index, encode(QueryRequest(space, cast(AnyQuery, query), known))
         )
         if not response:
             return None

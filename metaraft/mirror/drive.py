@@ -14,12 +14,13 @@ import trio
 from cluster.backoff import Backoff
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
+from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
 from cluster.volumes import volume_of_folder
 
-DRIVE_TIMEOUT_S = 30.0
-"""The timeout for one access to a data drive, after which the drive counts as hung. It leaves a sleeping drive time to
-spin up."""
+DRIVE_TIMEOUT_S = DRIVE_WAIT_S
+"""The timeout for the first access to a data drive, after which the drive counts as hung. A drive that has responded
+gets `DRIVE_GIVE_UP_S`."""
 
 REMOVAL_TIMEOUT_S = 300.0
 """The additional timeout for deleting a mirror, because freeing the blocks of a large file is slow."""
@@ -91,7 +92,7 @@ class MirrorDrive:
         DriveHangs is raised immediately.
         """
         now, token = trio.current_time(), object()
-        deadline = now + DRIVE_TIMEOUT_S + extra_s
+        deadline = now + (DRIVE_TIMEOUT_S if self.last_scan is None else DRIVE_GIVE_UP_S) + extra_s
 
         def run() -> T:
             self._deadlines[token] = deadline

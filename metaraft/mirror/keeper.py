@@ -34,14 +34,14 @@ from cluster.idle import (
     wait_until_drives_in_use,
 )
 from cluster.keep_marks import clear_no_erase_markers, set_no_erase_marker
-from cluster.limits import CHUNK_BYTES, MIB
+from cluster.limits import CHUNK_BYTES, DRIVE_GIVE_UP_S, MIB
 from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import encode_host_config_backup, host_config_files_version
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.tasks import move_on_after_unfrozen_time
 from metaraft.journal.journal import Journal
-from metaraft.mirror.drive import DRIVE_TIMEOUT_S, REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of
+from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of
 from metaraft.mirror.newer_state import NewerMirrorTracker
 from metaraft.mirror.placement import CandidateDisk, choose_mirror_disk
 from metaraft.mirror.reader import BASE, Mirror
@@ -527,7 +527,7 @@ class MirrorKeeper:
         if self._is_members_own_drive(drive) and self._store.tree_bytes <= THREAD_BYTES_MAX:
             return await copy.write_to_file(folder.path / BASE)
         async with limit_child_processes(self._config):
-            return await copy.write_to_file(folder.path / BASE, hang_s=DRIVE_TIMEOUT_S)
+            return await copy.write_to_file(folder.path / BASE, hang_s=DRIVE_GIVE_UP_S)
 
     async def _publish_mirror(self, mirror: MirrorWriter) -> None:
         self._scrub_scope.cancel()

@@ -15,6 +15,7 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
+from cluster.fairness import drive_stalled_at
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_next_poll
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
@@ -62,6 +63,10 @@ follow. The value is shorter than the fastest election."""
 
 LEADER_CHECK_S = 0.1
 """How often the client checks a leader with pending calls. Also the timeout for the status of the other members."""
+
+_CONFIRMED_BY_LEADER = ("NoSuchBucket", "TimeNotReached")
+"""The errors of a direct read after which the query goes to the leader. A snapshot alias (a bucket name for a past
+state) may refer to a time that the local database has not reached yet."""
 
 
 class Metadata(Protocol):
@@ -115,6 +120,9 @@ class AccessMetadata(TimedMetadata, Protocol):
 class DirectReads(Protocol):
     """The interface for reading a local member's database directly, without a Raft round (`metaraft.direct.reader`)."""
 
+    queries: frozenset[type]
+    """The kinds of queries that need no Raft round."""
+
     def start_freshness_check(self, leader: Channel) -> bool:
         """Start the calls to other members that confirm that the local database is current, so that the next read need
         not wait for them. Returns whether any such call is needed."""
@@ -128,6 +136,18 @@ class DirectReads(Protocol):
         `known`. `leader` is the channel to the presumed leader. With `prepared`, the read counts as having started at
         the last call of `start_freshness_check`.
         """
+
+    def drive_stall_s(self) -> float:
+        """Return how long the drive of a member on this host has been stalled, or 0. This needs no response from the
+        member."""
+
+    def can_bypass_stalled_leader(self) -> bool:
+        """Return whether the leader waits for its drive, and another member on this host does not."""
+
+    async def bypass_stalled_leader(
+        self, query: Query[Any], space: int, known: int
+    ) -> tuple[QueryResult, int, Subjects] | None:
+        """Run a query linearizably on that other member. The result is that of `read`."""
 
     async def follow(self, channel: Channel) -> None:
         """Whenever possible, use the member at the other end of `channel` for direct reads, which query a member's
@@ -149,6 +169,7 @@ class MetaClient:
         self._is_large: dict[int, bool] = {}  # whether each member's database is large, keyed by the member's slot
         self._level = 0  # the highest feature level that any member has reported
         self._call_started = trio.Event()  # set at each call, to wake `_watch_for_silent_leader`
+        self._movable_reads: dict[trio.CancelScope, None] = {}  # cancelled if the leader's drive stalls
         self._urgent_calls = 0  # number of calls in flight, excluding long polls
         self._expected_read: tuple[str, int] | None = None  # trace id and access revision of the last `prepare_read`
         channel_task = None if direct is None else lambda _slot, channel: direct.follow(channel)
@@ -271,7 +292,7 @@ class MetaClient:
             with suppress(TrilithError, *UNDECODABLE):
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
-                self._cluster_view.record_slow_sync(response.slow_sync_s, trio.current_time())
+                self._record_drive_wait(response.slow_sync_s)
                 self._is_large[slot] = response.is_large
                 if not response.may_be_fork:
                     await self.adopt_membership(response.applied)
@@ -279,6 +300,11 @@ class MetaClient:
                     record_drive_use()
                 return response.is_idle
         return False
+
+    def _record_drive_wait(self, waited_s: float) -> None:
+        self._cluster_view.record_slow_sync(waited_s, now := trio.current_time())
+        if waited_s >= MEMBERSHIP_POLL_S:
+            drive_stalled_at.set(now)
 
     async def _poll_membership(self) -> None:
         """Poll the members in rotation for the membership, the duration of slow disk syncs, and whether the cluster is
@@ -290,6 +316,8 @@ class MetaClient:
                 up = [slot for slot in up if self._channels[slot].is_local] or up
             if not (up and await self._fetch_membership(up[number % len(up)])):
                 record_activity()
+            if self._direct is not None:
+                self._record_drive_wait(self._direct.drive_stall_s())
 
     async def _watch_for_silent_leader(self) -> None:
         """Move calls away from a silent leader once a majority follows another leader.
@@ -306,6 +334,9 @@ class MetaClient:
                 and channel.has_pending_calls
             ):
                 await trio.sleep(LEADER_CHECK_S)
+                if self._movable_reads and self._direct is not None and self._direct.can_bypass_stalled_leader():
+                    for read in self._movable_reads:
+                        read.cancel()
                 if not self._urgent_calls or channel.idle_s() < LEADER_SILENT_S:
                     continue
                 statuses = await self._fetch_statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
@@ -378,15 +409,26 @@ class MetaClient:
                 if found is not None:
                     return cast(A, self._cluster_view.accept_query_result(*found))
             except TrilithError as error:
-                # A snapshot alias (a bucket name for a past state) may refer to a time that the local database has not
-                # reached yet.
-                if error.code not in ("NoSuchBucket", "TimeNotReached"):
+                if error.code not in _CONFIRMED_BY_LEADER:
                     raise
         if type(query) is ListChunks and query.may_lag:
             answer = await self._shared_reads.read_from_next_member(encode(QueryRequest(space, query)), deadline)
             if answer:
                 return cast(A, self._cluster_view.decode_query_result(answer, 0, ()))
         call = ReadCall(self._cluster_view, query, deadline=deadline, space=space)
+        if self._direct is not None and type(query) in self._direct.queries and self._majority > 1:
+            with trio.CancelScope() as movable:
+                self._movable_reads[movable] = None
+                try:
+                    return await self._run_call_with_retries(call, trace_id, space)
+                finally:
+                    del self._movable_reads[movable]
+            try:
+                if found := await self._direct.bypass_stalled_leader(query, space, self.access_revision):
+                    return cast(A, self._cluster_view.accept_query_result(*found))
+            except TrilithError as error:
+                if error.code not in _CONFIRMED_BY_LEADER:
+                    raise
         return await self._run_call_with_retries(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 
     async def read_index(self, *, deadline: float) -> int:

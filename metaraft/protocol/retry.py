@@ -36,6 +36,7 @@ from typing import NamedTuple, Protocol, cast
 import msgspec
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.limits import DRIVE_WAIT_S
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import AuthorizedObjects, Envelope
@@ -71,8 +72,8 @@ SYNCS_PER_REQUEST = 12
 queues behind other batches."""
 
 DEADLINE_EXTENSION_S_MAX = 25.0
-"""The maximum extension of a call's deadline. It is far below the minute for which a result is kept after `not_after`,
-and below the timeouts of common S3 clients."""
+"""The maximum extension of a call's deadline in a busy cluster. Slow syncs extend it by up to `DRIVE_WAIT_S`. Both must
+be below the minute for which a result is kept after `not_after`, or else a retry could be applied a second time."""
 
 BUSY_EXTENSION_S = 3 * ATTEMPT_TIMEOUT_S
 """The extra time that a call gets each time it reaches its deadline while the cluster is busy but has a quorum."""
@@ -155,7 +156,7 @@ class ClusterView:
     def record_slow_sync(self, sync_s: float, now: float) -> None:
         """Extend the deadlines of calls according to `sync_s`, the longest recent disk sync that a member has
         reported."""
-        extension_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_TIMEOUT_S, DEADLINE_EXTENSION_S_MAX)
+        extension_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_TIMEOUT_S, DRIVE_WAIT_S)
         if extension_s >= self.deadline_extension_s(now):
             self._extension_s, self._extension_until = extension_s, now + DEADLINE_EXTENSION_KEPT_S
 

@@ -27,7 +27,7 @@ from typing import Literal
 import msgspec
 
 from cluster.errors import Corrupt, TrilithError
-from cluster.limits import Limits, Timings, why_timings_invalid
+from cluster.limits import DRIVE_WAIT_S, Limits, Timings, why_timings_invalid
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER
 from metaraft.raft.engine import RaftEngine
 from metaraft.raft.log import BrokenInvariant, Log
@@ -37,7 +37,7 @@ from metaraft.raft.membership import (
     check_leader_transfer_allowed,
     check_membership_change_allowed,
 )
-from metaraft.raft.messages import AppendResponse, Message, SlowSync
+from metaraft.raft.messages import HUNG_SYNC_S, AppendResponse, Message, SlowSync
 from metaraft.raft.pysyncobj_adapter import clock
 from metaraft.raft.read_index import ReadRound, ReadRounds
 
@@ -46,10 +46,6 @@ type State = Literal["follower", "candidate", "leader"]
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
 _RECENT_APPENDS = 8  # for this many appends after a ReadIndex round, heartbeat responses are processed without delay
-
-HUNG_SYNC_S = 10.0
-"""The sync duration above which a disk counts as hung. Its member then stops sending `SlowSync` keep-alive messages, so
-that the other members continue without it."""
 
 
 class CoreStatus(msgspec.Struct, frozen=True):
@@ -250,7 +246,9 @@ class RaftCore:
         """
         member, self._sync_was_slow = self._member, True
         message = SlowSync(member.term, member.leader, int(waited_s * 1000))
-        return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= HUNG_SYNC_S]
+        # A follower's messages delay no election. They only keep its leader from stepping down for lack of a majority.
+        waited_s_max = HUNG_SYNC_S if member.leader in (None, member.slot) else DRIVE_WAIT_S
+        return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= waited_s_max]
 
     def next_wakeup(self, now: float) -> float:
         """Return the latest time for the next step if no message arrives: `now` if it is due, infinity if none is

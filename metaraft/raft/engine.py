@@ -21,6 +21,7 @@ from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
 from metaraft.raft.log import AppendAccepted, BrokenInvariant, LostEntries, append_from_leader
 from metaraft.raft.membership import Change, LeaderProgress, encode_membership_change
 from metaraft.raft.messages import (
+    HUNG_SYNC_S,
     AppendEntries,
     AppendResponse,
     EntriesLost,
@@ -271,7 +272,7 @@ class RaftEngine(Elector):
             if message.leader == self.leader == node.id:
                 self._leader_heard_at = clock.now
             return
-        if node.id == self.transfer:
+        if node.id == self.transfer and message.waited_ms <= 1000 * HUNG_SYNC_S:
             self._transfer_until = clock.now + self._timings.election_timeout_max_s
         if message.leader == self.slot and self.membership.is_assigned(node.id, self.outbox.requester):
             self.peers[node.id].responded_at = clock.now

@@ -123,6 +123,10 @@ class SlowSync(msgspec.Struct, frozen=True, array_like=True, tag=9):
     waited_ms: int
 
 
+HUNG_SYNC_S = 10.0
+"""The sync duration above which a member stops delaying elections with `SlowSync` keep-alive messages, so that the
+other members continue without it."""
+
 SLOW_SYNC_LEVEL = 4
 """The feature level from which members send `SlowSync`. Older versions close the connection when they receive one."""
 

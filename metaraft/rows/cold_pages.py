@@ -3,6 +3,8 @@
 LMDB reads through a memory map, so a thread can only detect a cold page by waiting for it. A database therefore counts
 as cold while it is large, and for some time after any slow page fault. It is then read in threads: py-lmdb releases the
 GIL for each lookup. A read on the event loop is aborted after its first slow fault, and is repeated in a thread.
+
+A single fault can take half a minute if the drive has spun down or is stalled. So queries always run in threads there.
 """
 
 import threading
@@ -16,6 +18,7 @@ from typing import Any
 import trio
 from outcome import Outcome
 
+from cluster.limits import DRIVE_WAIT_S
 from cluster.linux import resource
 from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.tree import Tree
@@ -36,6 +39,7 @@ because any page cache evicts single pages now and then, and threads double the 
 THREADS_MAX = 64
 """The maximum number of reader threads in one process. This many concurrent reads are enough to keep an SSD busy."""
 
+_STALLED_READ_S = 0.5
 _FAULT_SAMPLES = 64
 
 
@@ -59,6 +63,8 @@ class PageFaultTracker:
     def __init__(self) -> None:
         self.is_large = False
         """Whether the database is too large to stay in the page cache."""
+        self.may_stall = False
+        """Whether the drive may have spun down, or is stalled."""
         self.read_began = -inf
         """The monotonic time at which the latest read on the event loop began."""
         self._loop_faults = count_major_faults()
@@ -118,7 +124,7 @@ class ReadTransactionRunner:
         self.tree = tree
         self.pages = pages
         self._free = trio.Semaphore(THREADS_MAX)
-        self._running: set[threading.Lock] = set()
+        self._running: dict[threading.Lock, float] = {}  # the reads in threads, with their start times
         self._finished_transactions: list[Any] = []
 
     @property
@@ -126,13 +132,19 @@ class ReadTransactionRunner:
         """Whether all reader threads are busy, so that a new read would have to wait."""
         return not self._free.value
 
+    @property
+    def stalled_s(self) -> float:
+        """How long the oldest read has been waiting for the drive, or 0 if none is slow or requests have given up."""
+        waited_s = time.monotonic() - min(self._running.copy().values(), default=inf)
+        return waited_s if _STALLED_READ_S <= waited_s <= DRIVE_WAIT_S else 0.0
+
     def read_nowait[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction on the event loop.
 
         Raises MayBlock if the database is not in the page cache, so that the read must run in a thread.
         """
         pages, now = self.pages, time.monotonic()
-        if pages.is_large or now < pages.faults_until:  # the property `is_cold`, inlined for speed
+        if pages.is_large or now < pages.faults_until or pages.may_stall:  # `is_cold` is inlined for speed
             raise MayBlock
         pages.read_began = now
         txn, gaps = self.tree.begin()
@@ -153,7 +165,7 @@ class ReadTransactionRunner:
             await self._free.acquire()
         token, done, outcomes = trio.lowlevel.current_trio_token(), trio.Event(), list[Outcome[T]]()
         (running := threading.Lock()).acquire()
-        self._running.add(running)
+        self._running[running] = time.monotonic()
 
         def signal_finished() -> None:
             self._free.release()
@@ -161,7 +173,7 @@ class ReadTransactionRunner:
 
         def deliver(outcome: Outcome[T]) -> None:
             outcomes.append(outcome)
-            self._running.remove(running)
+            del self._running[running]
             running.release()
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(signal_finished)
@@ -171,6 +183,8 @@ class ReadTransactionRunner:
         return outcomes.pop().unwrap()
 
     def _read[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+        if self.pages.may_stall:
+            self.tree.preload_roots()
         # Acquiring an LMDB reader slot needs a lock, which a paused process could hold forever. So slots are reused: a
         # finished transaction keeps its slot, and py-lmdb reuses the transaction that was dropped last.
         del self._finished_transactions[-1:]

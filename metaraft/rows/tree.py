@@ -180,6 +180,13 @@ class Tree:
                 if is_damaged:
                     raise
 
+    def preload_roots(self) -> None:
+        """Load the pages that `begin` reads with the GIL: both file headers, and the roots that they name. Needs no
+        transaction."""
+        sha256(self._map[: self.page_bytes + _FILE_HEADER.size])
+        for at in (0, self.page_bytes):
+            self._preload_page(*_FILE_HEADER.unpack_from(self._map, at)[1:])
+
     def read_root(self, transaction: int) -> Root:
         """Return the root of the tree that a transaction has committed, as recorded in the file's header.
 

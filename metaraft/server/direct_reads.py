@@ -75,7 +75,7 @@ class DirectReads:
         with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack it
             self._notice = SharedMemory(NOTICE_BYTES)
 
-    def publish_raft_state(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
+    def publish_raft_state(self, status: CoreStatus, applied: int, unapplied_keys: int, stalled_s: float) -> None:
         """Write the member's current Raft state to shared memory (the "notice"), where direct readers on this host see
         it.
 
@@ -84,10 +84,17 @@ class DirectReads:
         self._had_leader = self._had_leader or status.leader is not None
         if self._notice is None:
             return
-        now = time.monotonic()
+        now, pages = time.monotonic(), self._store.pages
         offered = self._had_leader and now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
         self._notice[:] = self._writer.encode(
-            status, applied, unapplied_keys, now, offered=offered, is_large=self._store.pages.is_large
+            status,
+            applied,
+            unapplied_keys,
+            now,
+            offered=offered,
+            is_large=pages.is_large,
+            may_stall=pages.may_stall,
+            stalled_s=stalled_s,
         )
 
     def send_raft_state(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:

@@ -26,7 +26,7 @@ from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.idle import record_activity, sleep_until_next_poll
-from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
+from cluster.limits import DRIVE_WAIT_S, MAP_PERCENT_MAX, MIB, Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
@@ -57,7 +57,7 @@ from metaraft.protocol.messages import (
     decode_member_report,
     encode,
 )
-from metaraft.raft.core import HUNG_SYNC_S, RaftCore
+from metaraft.raft.core import RaftCore
 from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_ENTRIES_MAX
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
@@ -574,7 +574,8 @@ class Member:
     def _check_drive_stall(self, waited_s_min: float) -> Unavailable | None:
         if (waited_s := self.ready_loop.drive_stall_duration_s) <= waited_s_min:
             return None
-        message = f"the drive of {self._directory} is frozen or hangs: a write has been waiting for {waited_s:.0f} s"
+        state = "is spinning up, " * (waited_s <= DRIVE_WAIT_S) + "is frozen or hangs"
+        message = f"the drive of {self._directory} {state}: a write has been waiting for {waited_s:.0f} s"
         return Unavailable("DriveHangs", message)
 
     def _preallocate_and_check_drive(self) -> None:
@@ -673,7 +674,7 @@ class Member:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
         elif not ready_loop.is_leader:
             reply.error(not_leader_error(ready_loop.status.leader))
-        elif refusal := self._reports.all_commands_refusal or self._check_drive_stall(HUNG_SYNC_S):
+        elif refusal := self._reports.all_commands_refusal or self._check_drive_stall(DRIVE_WAIT_S):
             reply.error(refusal)
         else:
             now = trio.current_time()

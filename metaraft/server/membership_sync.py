@@ -201,7 +201,7 @@ class MembershipSync:
                 in_force=status.membership,
                 committed=status.membership.index <= status.commit,
                 lacking=ready_loop.replication_lag(),
-                slow_sync_s=ready_loop.longest_recent_sync_s,
+                slow_sync_s=max(ready_loop.longest_recent_sync_s, self._store.readers.stalled_s),
                 is_idle=is_idle(),
                 is_large=self._store.pages.is_large and self._store.tree_bytes > LARGE_DATABASE_BYTES_MIN,
                 may_be_fork=self._histories.may_belong_to_forked_cluster,

@@ -8,8 +8,9 @@
   because a task switch costs more than the step for a read. Steps never overlap, and `run` raises their errors.
 * The database has its own task, `metaraft.storage.applier`. Calls to a slow disk run in threads.
 * During a slow sync, the member notifies the others that it is still running (`metaraft.storage.sync_watch`).
-* Reads do not wait for a drive that hangs. A sole voter confirms them without a step, and never syncs on the event
-  loop. Entries that the database cannot store meanwhile are executed in memory (`metaraft.storage.preview`).
+* Reads do not wait for a drive that hangs. Direct reads continue, and a sole voter confirms reads without a step.
+  Neither a sole voter nor a member on a hard drive syncs on the event loop.
+* Entries that the database cannot store for a while are executed in memory (`metaraft.storage.preview`).
 * If no more space can be allocated, messages and commands that do not fit in the preallocated space are refused
   (`metaraft.journal.preallocation`).
 * A disk failure stops the process: `run` raises DiskFailed, in an exception group.
@@ -27,7 +28,7 @@ import trio
 
 from cluster.errors import TrilithError, Unavailable
 from cluster.idle import is_idle, record_activity, record_drive_use
-from cluster.limits import Limits, Timings
+from cluster.limits import DRIVE_WAIT_S, Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from cluster.waits import SyncTimes, TypicalSyncTimes
@@ -35,9 +36,9 @@ from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import filter_messages_that_fit, journal_bytes_needed
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.query.dispatch import QueryAnswer
-from metaraft.raft.core import HUNG_SYNC_S, CoreStatus, RaftCore, Ready
+from metaraft.raft.core import CoreStatus, RaftCore, Ready
 from metaraft.raft.membership import Change, Membership, next_learner_promotion
-from metaraft.raft.messages import SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
+from metaraft.raft.messages import HUNG_SYNC_S, SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, disk_full_error
 from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
 from metaraft.server.reads import PendingRead
@@ -147,14 +148,15 @@ class ReadyLoop:
         is_sending: Callable[[], bool] = lambda: False,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
-        publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
+        publish: Callable[[CoreStatus, int, int, float], None] = lambda _status, _applied, _keys, _stalled_s: None,
         flush_responses: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the loop with its callbacks.
 
         * `on_membership` is called with the current membership whenever it has changed.
-        * `publish` is called with the status, the applied index and `UnappliedKeys.keys` whenever one of them may have
-          changed, before any message is sent.
+        * `publish` is called with the status, the applied index, `UnappliedKeys.keys` and the duration of a slow sync
+          whenever one of them may have changed, before any message is sent. Like `send`, it may be called from another
+          thread while the event loop is blocked.
         * `send` is called with a `SlowSync` from another thread if the event loop is blocked. That needs idle
           connections, so no sync blocks the event loop while `is_sending` returns True.
         * `flush_responses` is called between two steps of one `step_nowait`.
@@ -239,8 +241,9 @@ class ReadyLoop:
     @property
     def typical_sync_time(self) -> TypicalSyncTimes:
         """The typical sync time of this member's disk: that of the journal or that of the database, whichever is
-        longer."""
-        return max(self._latency.times.typical_durations(), self.applier.latency.times.typical_durations())
+        longer. On a hard drive only the journal counts, because a commit of the database consists of many seeks."""
+        journal = self._latency.times.typical_durations()
+        return journal if self.is_on_hard_drive else max(journal, self.applier.latency.times.typical_durations())
 
     @property
     def journal_sync_times(self) -> SyncTimes:
@@ -257,7 +260,7 @@ class ReadyLoop:
         return self._watch.longest_wait_s()
 
     def _remember_slow_sync(self, waited_s: float) -> None:
-        if self.longest_recent_sync_s / 2 <= waited_s <= HUNG_SYNC_S:
+        if self.longest_recent_sync_s / 2 <= waited_s <= DRIVE_WAIT_S:
             self._slow_sync_s = max(self.longest_recent_sync_s, waited_s)
             self._slow_sync_until = time.monotonic() + SLOW_SYNC_MEMORY_S
 
@@ -267,10 +270,22 @@ class ReadyLoop:
             self._send(slot, message)
         if waited_s >= PREVIEW_AFTER_S:
             self._own_slow_until = time.monotonic() + STALLED_SYNC_S
+        self._publish_status()
         if trio.lowlevel.in_trio_run():
             self._confirm_reads_as_sole_voter()
             if self._watch.longest_wait_s(stops_steps=False) >= PREVIEW_AFTER_S:
                 self._on_database_commit_stuck()
+            if waited_s > HUNG_SYNC_S and not self._watch.longest_wait_s(stops_steps=True):
+                self._maybe_hand_over_leadership()
+
+    def _maybe_hand_over_leadership(self) -> None:
+        """Transfer leadership if commands wait for a database commit that hangs. The other members would elect no new
+        leader, because this member still sends heartbeats."""
+        lags = {slot: lag for slot, lag in self.replication_lag().items() if slot in self.status.membership.voters}
+        if not self.is_leader:
+            self.commits.handle_leadership_lost(0, self.status.leader)
+        elif lags and self.commits.pending and not self._logic.changes.is_transferring_leadership:
+            self.move_leader(min(lags, key=lags.__getitem__), DiscardedReply())
 
     def _confirm_reads_as_sole_voter(self) -> None:
         """Confirm the waiting reads without a Raft step, if this member is the only voter and is waiting for a sync.
@@ -321,7 +336,7 @@ class ReadyLoop:
             if type(message) is AppendEntries and message.term > max(self._heard_term, self.status.term):
                 if self.status.membership.is_assigned(slot, incarnation):
                     self._heard_term = message.term
-                    self.commits.refuse_waiting_commands(not_leader_error(slot))
+                    self.commits.handle_leadership_lost(0, slot)  # the new leader has the results sooner
                     self.reads.handle_leadership_lost(slot)
             elif waited_s > HUNG_SYNC_S:
                 return  # drops the message, because the drive may hang for days and the inbox would grow
@@ -513,7 +528,7 @@ class ReadyLoop:
             )
             if not (self._latency.is_fast and self._may_sync_on_event_loop()):
                 return False
-            if not self._is_only_voter:
+            if not (self._is_only_voter or self.is_on_hard_drive):
                 self._sync_journal()
             elif not self._thread.call_with_short_wait(self._sync_journal):
                 return False
@@ -608,7 +623,10 @@ class ReadyLoop:
     # ---- callbacks of the applier, and serving reads
 
     def _publish_status(self) -> None:
-        self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys)
+        stalled_s = self._watch.longest_wait_s()
+        # Many fast virtual drives claim to rotate, so the measured syncs must confirm that.
+        self._database.pages.may_stall = stalled_s > 0 or (self.is_on_hard_drive and not self._latency.is_fast)
+        self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
 
     def _on_entries_executed(self, done: Iterable[ExecutedEntry]) -> None:
         self._logic.handle_executed_entries(done)

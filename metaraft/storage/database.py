@@ -466,6 +466,8 @@ class Store:
     def _begin_transaction(self) -> _OpenTransaction:
         self._is_in_thread = False
         self._applied_at = time.monotonic()
+        if self.pages.may_stall:
+            self._tree.preload_roots()
         root = self._tree.read_root(self._env.info()["last_txnid"])
         if self._gaps is None or self._applied_at > self._gaps_until:
             self._gaps, self._gaps_until = GapVerifier(self._tree, root), self._applied_at + VERIFICATION_VALID_S
@@ -512,6 +514,7 @@ class Store:
         self.revision = self._machine.revision()
         with translate_lmdb_errors(self._directory):
             self.used_bytes, self.tree_bytes = used_bytes(self._env), used_tree_page_bytes(self._env)
+            self._entries = int(self._env.stat()["entries"])
         self.pages.is_large = self.tree_bytes > self._cached_bytes_max
         self._read_ahead.is_allowed = not self.pages.is_large
         if self._has_new_members:
@@ -622,11 +625,10 @@ class Store:
             os.close(file)
 
     def summarize(self) -> StoreSummary:
-        """Return a summary of the database's current state. This is cheap."""
-        with translate_lmdb_errors(self._directory):
-            # Excludes the row that stores the fingerprints of log entries, so that the row count matches that of
-            # earlier releases.
-            rows = self._env.stat()["entries"] - bool(self.landmarks)
+        """Return a summary of the database's current state. Reads no page."""
+        # Excludes the row that stores the fingerprints of log entries, so that the row count matches that of earlier
+        # releases.
+        rows = self._entries - bool(self.landmarks)
         return StoreSummary(
             applied=self.applied,
             state_time_ms=self.state_time_ms,

@@ -200,6 +200,7 @@ class Scrub:
             with self._commit_lock():
                 if not self._tally.position:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
+                self._tree.preload_roots()
                 txn, gaps = self._tree.begin()
                 self._tally.begin_row_range()
             with txn, self._read_ahead:

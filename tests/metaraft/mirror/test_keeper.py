@@ -323,7 +323,7 @@ async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(dri
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["base", "entries"])
 async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, drives, monkeypatch):
-    monkeypatch.setattr(drive, "DRIVE_TIMEOUT_S", 3600.0)
+    monkeypatch.setattr(drive, "DRIVE_GIVE_UP_S", 3600.0)
     monkeypatch.setattr(keeper, "STOP_TIMEOUT_S", 0.01)
     monkeypatch.setattr("metaraft.server.member.STATUS_EXCHANGE_INTERVAL_S", 0.05)
     monkeypatch.setattr("metaraft.server.member.LOG_COMPACTION_INTERVAL_S", 0.0)

@@ -38,6 +38,19 @@ def test_each_frequent_query_is_read_directly():
     assert {GetObject, *LISTINGS, *LOOKUPS} == FREQUENT_QUERY_FUNCTIONS.keys()
 
 
+async def test_a_drive_that_may_stall_is_read_in_threads_which_report_their_wait(readers, monkeypatch):
+    monkeypatch.setattr(cold_pages, "time", clock := SimpleNamespace(monotonic=lambda: 0))
+
+    def wait(_rows):
+        clock.monotonic = lambda: 20
+        return readers.stalled_s
+
+    readers.pages.may_stall = True
+    with pytest.raises(MayBlock):
+        readers.read_nowait(listing)
+    assert (await readers.read_in_thread(wait), readers.stalled_s) == (20, 0)
+
+
 async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, monkeypatch):
     monkeypatch.setattr(cold_pages, "SLOW_READ_S", -1)
     monkeypatch.setattr(thread_reader, "LISTING_TIME_LIMIT_S", 1000)

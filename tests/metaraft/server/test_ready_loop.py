@@ -35,6 +35,7 @@ from metaraft.raft.messages import (
     SlowSync,
     VoteResponse,
 )
+from metaraft.rows.cold_pages import PageFaultTracker
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
@@ -71,6 +72,7 @@ class GatedDatabase:
         self.applied = self.changes = 0
         self.state_time_ms = 0
         self.preallocated = Preallocation(1 << 20, 1 << 20)
+        self.pages = PageFaultTracker()
         self.space_checks = 0
         self.spent_s = 0.0
         self.calls: list[int] = []
