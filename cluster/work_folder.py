@@ -55,6 +55,14 @@ _PREFIX = "trilith-run-"
 KEEP_DRIVE = "Do not replace this drive"
 """The start of the remedy for a failed drive that objects need, or may need."""
 
+UNCHECKED_DRIVE_REMEDY = (
+    f"{KEEP_DRIVE} yet, because it is not known whether all objects can be read without it. Wait for the repair, "
+    "or run `trilith disk remove` with this folder, which checks every object"
+)
+STALLED_DRIVE_REMEDY = (
+    "Wait if the drive is spinning up. Unfreeze the drive if it is frozen, or else check `dmesg` for drive errors"
+)
+
 
 class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     """A problem with a folder that the supervisor found, for display in the status.

@@ -174,7 +174,9 @@ class ChunkdFacts(msgspec.Struct):
 
     @property
     def drive_fault(self) -> str:
-        """The reason why the disk's drive rejects writes. Empty if the drive works or is merely full."""
+        """The reason why the disk's drive rejects or delays writes. Empty if the drive works or is merely full."""
+        if self.state == "ok":
+            return self.reason
         return (self.reason or self.state) if self.state in ("failed", "read_only") else ""
 
 

@@ -19,7 +19,7 @@ from api.core.operations.names import check_bucket_name, is_possible_bucket_name
 from api.runtime.http.cache_control import check_cache_control
 from cluster.config import CODING_PATTERN
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.limits import LIST_LIMIT_MAX
+from cluster.limits import DRIVE_WAIT_S, LIST_LIMIT_MAX
 from cluster.text import plural
 from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.commands.buckets import (
@@ -37,7 +37,7 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL, Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import COPIES_MAX, Bucket, ErasureCoded, Replicated, Scheme, Upload
+from metaraft.protocol.model import COPIES_MAX, Bucket, Disk, ErasureCoded, Replicated, Scheme, Upload
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -75,6 +75,7 @@ ABORT_UPLOADS_S = 30.0
 """How long one DeleteBucket request may spend on aborting multipart uploads. Clients wait for a minute, and their retry
 continues the work."""
 _CONCURRENT_ABORTS = 16
+_REGISTRATION_POLL_S = 0.1
 
 _LISTING_ATTEMPTS = 10
 """How many times a bucket listing that needs several queries is attempted while buckets keep changing."""
@@ -108,6 +109,8 @@ class Buckets:
         self._clock = clock
         self._cache: dict[str, tuple[float, Bucket]] = {}
         self._being_read: set[str] = set()
+        self.awaits_more_disks: Callable[[tuple[Disk, ...]], bool] = lambda _registered: False
+        """Returns whether additional disks are about to be registered."""
 
     async def create(
         self,
@@ -212,7 +215,7 @@ class Buckets:
             raise Refused(
                 "InvalidArgument", f"the erasure coding {text[:20]!r} is not valid; write it like 4+2, or use auto"
             )
-        disks = (await read(self._meta, GetSpace(), call)).space.disks
+        disks = await self._read_disks(call)
         scheme = (
             choose_automatic_erasure_coding(disks) if text == "auto" else ErasureCoded(int(match[1]), int(match[2]))
         )
@@ -382,8 +385,18 @@ class Buckets:
 
     async def count_writable_disks(self, call: Call) -> int:
         """Return the number of disks that can accept new chunks."""
-        found = await read(self._meta, GetSpace(), call)
-        return sum(disk.state == "active" and disk.weight > 0 for disk in found.space.disks)
+        return sum(disk.state == "active" and disk.weight > 0 for disk in await self._read_disks(call))
+
+    async def _read_disks(self, call: Call) -> tuple[Disk, ...]:
+        """Return the registered disks. During a first start, wait until all disks of the configuration are among them,
+        because a scheme would otherwise be chosen or refused for too few disks."""
+        until = trio.current_time() + DRIVE_WAIT_S
+        while True:
+            disks, now = (await read(self._meta, GetSpace(), call)).space.disks, trio.current_time()
+            if now >= until or not self.awaits_more_disks(disks):
+                return disks
+            await trio.sleep(_REGISTRATION_POLL_S)
+            call.extend_deadline(now)
 
     async def has_storage_class(self, name: str, call: Call) -> bool:
         """Return whether the cluster defines a storage class with this name."""

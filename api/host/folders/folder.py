@@ -33,7 +33,7 @@ from cluster.disk import is_same_file, sync_directory
 from cluster.errors import Refused
 from cluster.host_files import COPY_FILE
 from cluster.installed import VersionReplaced
-from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.limits import DRIVE_GIVE_UP_S, UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
@@ -110,6 +110,11 @@ class DriveAccess:
     @property
     def hangs(self) -> bool:
         return self._thread.is_alive()
+
+    @property
+    def may_be_spinning_up(self) -> bool:
+        """Whether the access is still running, and the host has not given up on the drive yet."""
+        return self.hangs and time.monotonic() < self._began + DRIVE_GIVE_UP_S
 
     def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "DriveAccess":
         """Start `work` in the thread, unless an earlier access still hangs.
@@ -196,8 +201,12 @@ class HostFolder:
         return ""
 
     def contents(self, config: Config) -> FolderContents:
-        """Return which nodes of the cluster this folder contains, according to the last scan. Does not block."""
-        scan = self.scan
+        """Return which nodes of the cluster this folder contains, according to the last scan. Does not block.
+
+        A folder keeps its nodes while its drive may be spinning up. Otherwise the members would move their mirrors.
+        """
+        is_awaited = self.reading.may_be_spinning_up and bool(self._scan.identity) and not self.reading.error
+        scan = self._scan if is_awaited else self.scan
         if scan.cluster_id not in ("", config.cluster_id):
             return FolderContents(is_empty=False)
         found = {node.name: node.name for node in config.nodes if node.name in scan.nodes}
@@ -205,7 +214,9 @@ class HostFolder:
             found |= {
                 node.name: inner for node in config.chunkd if disk.disk_id == node.disk_id or disk.node == node.name
             }
-        return FolderContents(found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs)
+        return FolderContents(
+            found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs and not is_awaited
+        )
 
     def lock_and_scan(self) -> None:
         """Lock the folder if it has a lock file, and scan it.

@@ -56,6 +56,7 @@ from cluster.work_folder import (
     DRIVES_FILE,
     HOME_LINK,
     RUN_NAME,
+    STALLED_DRIVE_REMEDY,
     FolderFinding,
     ServerFolder,
     folder_path_hash,
@@ -93,6 +94,7 @@ class FolderSet(ExitStack):
         self._placement = NodePlacement({}, {}, {str(paths[0])}, [])
         self._notices: dict[str, None] = {}
         self._with_invalid_config: set[HostFolder] = set()
+        self._unscanned: set[HostFolder] = set()  # the folders whose scan the last refresh could not wait for
 
     @property
     def used_folders(self) -> list[HostFolder]:
@@ -254,7 +256,7 @@ class FolderSet(ExitStack):
         any drive."""
         if not self.keeps_copies and not is_work_folder(self.base):
             return False
-        if any(one.problem for one in self.folders):
+        if self._unscanned or any(one.problem for one in self.folders):
             return True
         self._read_all_folders(HostFolder.check_for_changes, HANG_TIMEOUT_S)
         self._write_all_folders(HostFolder.probe_drive)
@@ -305,7 +307,8 @@ class FolderSet(ExitStack):
         explained = {name for one in found for name in one.nodes}.union(self.layout.leaving)
         nodes: list[Server] = [*self.config.chunkd, *self.config.member]
         absent = {node.name for node in nodes if node.directory.startswith(f"{MISSING_FOLDER}/")} - explained
-        for path, names in () if any(one.reading.hangs for one in self.folders) else self._nodes_by_folder.items():
+        is_unknown = self._unscanned or any(one.reading.hangs for one in self.folders)
+        for path, names in () if is_unknown else self._nodes_by_folder.items():
             if absent.issuperset(names):
                 text = f"none of the given folders contains the data that was in {path}"
                 remedy = (
@@ -339,11 +342,8 @@ class FolderSet(ExitStack):
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
             return cause(f"the folder {name} is missing", remedy if nodes else "Create the folder on its drive")
-        if one.hangs:
-            return cause(
-                f"the folder {name} {one.problem}",
-                "Unfreeze the drive if it is frozen, or else check `dmesg` for drive errors",
-            )
+        if one.hangs or (one in self._unscanned and one not in self.used_folders):
+            return cause(f"the folder {name} {one.problem or 'hangs'}", STALLED_DRIVE_REMEDY)
         if one.problem:
             return FolderFinding("degraded", f"the folder {name} {one.problem}")
         if one.scan.cluster_id not in ("", self.config.cluster_id):
@@ -658,6 +658,7 @@ class FolderSet(ExitStack):
     # ---- drives
 
     def _locate_nodes(self) -> None:
+        self._unscanned = {one for one in self.folders if one.reading.hangs}
         if self.is_server:
             config = self.config
             nodes: list[Server] = [*config.chunkd, *config.member]

@@ -39,7 +39,15 @@ from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, SupervisedNode, Supervisor
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import plural
-from cluster.work_folder import FINDINGS_FILE, KEEP_DRIVE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
+from cluster.work_folder import (
+    FINDINGS_FILE,
+    KEEP_DRIVE,
+    RUN_NAME,
+    UNCHECKED_DRIVE_REMEDY,
+    UNSTORED_FILE,
+    FolderFinding,
+    is_work_folder,
+)
 
 SCAN_INTERVAL_S = 10.0
 """The interval between two scans of the folders while all is well."""
@@ -61,10 +69,6 @@ another."""
 _KEEP_DRIVE_REMEDY = (
     f"{KEEP_DRIVE}, because some objects have no other copy. Save what it still serves, then stop the "
     "server, and repair the drive with fsck"
-)
-_WAIT_REMEDY = (
-    f"{KEEP_DRIVE} yet, because it is not known whether all objects can be read without it. Wait for the repair, "
-    "or run `trilith disk remove` with this folder, which checks every object"
 )
 
 
@@ -115,7 +119,7 @@ class FolderMonitor:
                 must_move = is_down and await trio.to_thread.run_sync(self._needs_work_folder)
                 self._react_to_drive_changes()
                 self._stop_cancelled_task()
-                self._publish_findings(cause := self._reason_host_cannot_serve())
+                await self._publish_findings(cause := self._reason_host_cannot_serve())
                 if must_move or (cause and folders.is_server):
                     break
                 if (
@@ -299,7 +303,7 @@ class FolderMonitor:
         is_needed = self._are_failed_drives_needed if failed == self._checked_failure[0] else None
         if len(self._folders.folders) == 1 or is_needed is False:
             return ""
-        return _KEEP_DRIVE_REMEDY if is_needed else _WAIT_REMEDY * self._folders.has_quorum_on_working_drives
+        return _KEEP_DRIVE_REMEDY if is_needed else UNCHECKED_DRIVE_REMEDY * self._folders.has_quorum_on_working_drives
 
     def _is_folder_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
@@ -317,8 +321,11 @@ class FolderMonitor:
             for one in children
         )
 
-    def _publish_findings(self, fatal: str) -> None:
-        run, findings = self._config.path(self._config.run), self._findings()
+    async def _publish_findings(self, fatal: str) -> None:
+        await trio.to_thread.run_sync(self._write_findings, self._findings(), fatal, abandon_on_cancel=True)
+
+    def _write_findings(self, findings: list[FolderFinding], fatal: str) -> None:
+        run = self._config.path(self._config.run)
         with suppress(OSError):
             if bool(fatal) != (run / FAILED_FILE).exists():
                 (run / FAILED_FILE).touch() if fatal else (run / FAILED_FILE).unlink()

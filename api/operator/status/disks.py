@@ -26,7 +26,7 @@ from cluster.ports import routable_host_of
 from cluster.text import human_seconds, plural
 from cluster.twin_files import has_format_file
 from cluster.volumes import Capacity
-from cluster.work_folder import is_work_folder
+from cluster.work_folder import STALLED_DRIVE_REMEDY, is_work_folder
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
@@ -133,7 +133,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
         one.name: before.get(one.name, {other.name for other in disks}) for one in disks if one.state == "full"
     }
     for disk in disks:
-        if disk.state != "ok" and disk.name not in covered:
+        if (disk.state != "ok" or disk.drive_fault) and disk.name not in covered:
             _report_disk_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
         if disk.loading and report.is_work_failing_persistently("loading", disk.name, age_s=0):
             report.add("advice", f"{disk.name} is still loading the list of its chunks", host=disk.host, node=disk.name)
@@ -192,6 +192,9 @@ def _report_disk_fault(survey: StatusInputs, disk: ChunkdFacts, report: SectionR
                 "The disk accepts writes again once its drive does; `dmesg` shows whether an I/O error has caused this"
             )
             add(f"the drive of {location} is read only ({name}{details})", cause=cause(hint))
+        case "ok":
+            text = f"the drive of {location} is spinning up, is frozen or hangs ({name}{details})"
+            add(text, passing=True, cause=cause(STALLED_DRIVE_REMEDY))
         case "new_disk":
             add(f"{name} has a new disk that is not in use yet{details}", "disk", "replace", name, cause=cause())
         case "full" if added := _disks_added_since_full(survey, disk, report):
@@ -287,6 +290,8 @@ def disk_shortage_finding(
     if len(writable) < needed:
         are = plural(len(writable), "disk is", "disks are")
         return "unavailable", f"{are} neither full nor read-only; a write needs {needed}"
+    if sum(not chunkd.drive_fault for chunkd in writable) < needed:
+        return "unavailable", "writes are waiting for drives that do not respond"
     zones, ids = Zones.from_disks(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
     if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
         return "unavailable", f"only disks of the zone {writable[0].zone} accept new chunks; a write needs two zones"
@@ -311,6 +316,8 @@ def build_chunkd_status(node: NodeState, space: SpaceInfo | None, config: Config
     up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
     status = node.status if up else None
     state, reason = _daemon_state(node, status, config.base, up=up)
+    if state == "ok" and status is not None and status.stalled_s > config.timings.transfer_idle_s:
+        reason = f"a read or write has been waiting for {status.stalled_s:.0f} s"
     disk = None if space is None else next((disk for disk in space.disks if disk.disk_id == node.disk_id), None)
     repair = None if space is None else space.repair
     return ChunkdFacts(

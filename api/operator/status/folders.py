@@ -2,15 +2,18 @@
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
+from api.operator.schema import StatusFacts
 from api.operator.status.report import RootCause, SectionReport, StatusInputs
 from cluster.local.change_waits import ChangeWait, read_change_wait
 from cluster.local.server_layout import default_redundancy
-from cluster.work_folder import FolderFinding, read_folder_problems
+from cluster.work_folder import KEEP_DRIVE, UNCHECKED_DRIVE_REMEDY, FolderFinding
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the folders that do not work, a change of the drives, and the files that were repaired."""
-    for one in read_folder_problems(survey.config.unresolved_path(survey.config.run)):
+    for one in map(_without_disk_removal, survey.folder_problems) if survey.space is None else survey.folder_problems:
         survey.covered.update(one.nodes)
         wait = read_change_wait(survey.config.base) if one.drives and one.progress else ChangeWait()
         cause = RootCause(one.subject, one.nodes, one.remedy, drives=one.drives) if one.nodes or one.progress else None
@@ -27,6 +30,29 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
         )
         if wait.needs_operator:  # a separate problem, because progress sends no alert
             report.add("degraded", f"the change of the drives is waiting for {wait.text}", *wait.words)
+
+
+def mark_nodes_on_failed_drives(facts: StatusFacts, problems: list[FolderFinding]) -> None:
+    """Mark the nodes on the drives that the supervisor has found dead or read-only.
+
+    A node may only detect that at its next write, and there are no writes without a quorum.
+    """
+    faults = {name: f"its drive has failed ({one.failure})" for one in problems if one.failure for name in one.nodes}
+    for disk in facts.chunkds:
+        if disk.name in faults and disk.state in ("ok", "starting", "full"):
+            disk.state, disk.reason = "read_only", faults[disk.name]
+    for member in facts.members:
+        if member.name in faults and member.up and not member.drive_fault:
+            member.refusal, member.shortage = "DriveReadOnly", faults[member.name]
+
+
+def _without_disk_removal(finding: FolderFinding) -> FolderFinding:
+    """Return a finding for a cluster without a quorum, in which neither a repair nor the removal of a disk can run."""
+    if finding.words[:2] == ("disk", "remove"):
+        return replace(finding, words=(), remedy="Add that folder to the command line again")
+    if finding.remedy == UNCHECKED_DRIVE_REMEDY:
+        return replace(finding, remedy=f"{KEEP_DRIVE} yet. First bring back a majority of the metadata members")
+    return finding
 
 
 def _describe_waits(survey: StatusInputs, change: FolderFinding, step: ChangeWait) -> Iterator[str]:

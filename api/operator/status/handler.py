@@ -71,6 +71,7 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.text import plural
 from cluster.waits import PressureGauge
+from cluster.work_folder import read_folder_problems
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 
@@ -289,6 +290,7 @@ class StatusReader:
         for one in chunkds:
             one.folder, one.drive = memory.folders.get((one.host, one.name), ""), memory.disk_drives.get(one.name, "")
         await disks.diagnose_down_disks(chunkds, config, memory)
+        problems = await trio.to_thread.run_sync(read_folder_problems, config.unresolved_path(config.run))
         facts = StatusFacts(
             cluster_id=config.cluster_id,
             state="",
@@ -306,6 +308,7 @@ class StatusReader:
             capacity=capacity_of_responding_disks(nodes),
             copies=config.copies,
         )
+        folders.mark_nodes_on_failed_drives(facts, problems)
         services.infer_host_of_this_process(facts, {node.name for node in nodes.up() if node.on_this_host})
         facts.hosts = hosts.group_nodes_by_host(facts, config.home, partial(capacity_of_responding_disks, nodes))
         for host in facts.hosts:
@@ -329,6 +332,7 @@ class StatusReader:
             hosts.restarting_hosts(
                 facts, reported.started_s, {name for one, last in polled if one.up for name in last.stopped}
             ),
+            problems,
         )
 
 

@@ -24,6 +24,7 @@ from cluster.config import Config
 from cluster.limits import Limits
 from cluster.local.hints import trilith_executable
 from cluster.planner.model import BucketUsage
+from cluster.work_folder import FolderFinding
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
@@ -161,6 +162,7 @@ class StatusInputs:
     address: AddressCheck = field(default_factory=AddressCheck)
     account: str = ""  # the account of the root key
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped cleanly, or are starting
+    folder_problems: list[FolderFinding] = field(default_factory=list)  # as this host's supervisor reports them
     # Nodes whose state is already explained by a status entry about their host or folder.
     covered: set[str] = field(default_factory=set)
     has_unconverted_single_copies: bool = False  # whether objects may have one copy although no bucket has

@@ -22,7 +22,6 @@ from api.operator.status.report import StatusInputs
 from api.operator.status.rewrites import read_rewrites
 from api.steward.repair.replica_plan import DiskSet
 from chunkd.protocol.chunk_format import HASH_BYTES
-from cluster.work_folder import read_folder_problems
 from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, parse_scheme, scheme_for_part
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
@@ -77,9 +76,7 @@ def working_disks(survey: StatusInputs) -> set[bytes]:
 
     A daemon notices that its drive has failed only when it accesses that drive.
     """
-    problems = read_folder_problems(survey.config.unresolved_path(survey.config.run))
-    on_failed_drives = {name for one in problems if one.failure for name in one.nodes}
-    failed = [one for one in survey.facts.chunkds if one.state == "read_only" or one.name in on_failed_drives]
+    failed = [one for one in survey.facts.chunkds if one.drive_fault]
     return survey.serving_disks.keys() - {bytes.fromhex(one.disk_id) for one in failed}
 
 

@@ -8,16 +8,14 @@ from api.runtime.http.counters import MetricDefinition
 from cluster.waits import ResourcePressure
 
 MEMBER_SYNC_S = 0.025
-"""The fsync time above which a member's drive is reported as slow.
-
-An SSD syncs within a few milliseconds. Virtual disks often claim to be rotational, so only the measured time counts.
-"""
+"""The fsync time above which the status shows a member's sync time. A healthy hard drive needs this long, so it is a
+fact and not advice."""
 
 PAGE_S = 0.002
-"""The page read time above which a member's drive is reported as slow. An SSD is far faster, even over a network."""
+"""The page read time above which the status shows that time, also as a fact."""
 
 DISK_SYNC_S = 0.25
-"""The fsync time above which a data drive is reported as slow: several times what a hard drive needs for a chunk."""
+"""The fsync time above which a drive is reported as slow: several times what a hard drive needs for a chunk."""
 
 LINK_S = 0.02
 """The round-trip time above which a link is reported as slow: far more than is usual within one region."""
@@ -41,7 +39,7 @@ _LINK: MetricDefinition[float] = (
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
-    """Add an entry with advice to the status report for each measured bottleneck."""
+    """Add an entry to the status report for each measured bottleneck."""
     facts, pressures = survey.facts, survey.workers.pressures
     trips, strained = dict[str, float](), set[str]()
     for host in facts.hosts:
@@ -65,6 +63,7 @@ def _report_host_bottlenecks(
     survey: StatusInputs, host: HostFacts, pressures: list[ResourcePressure], report: SectionReport
 ) -> None:
     name, advise = host.name or "this host", partial(report.add, "advice", host=host.name)
+    state_fact = partial(report.add, "fact", host=host.name)
     waiting = max((one.waiting for one in pressures if one.is_cpu_starved), default=0.0)
     delays = [f"an API process waits for a CPU {100 * waiting:.0f} % of the time"] if waiting else []
     if faults := sum(one.faults_per_s for one in pressures):
@@ -72,16 +71,15 @@ def _report_host_bottlenecks(
         return  # lack of memory also slows syncs and loads the CPUs, so do not report those symptoms
     for member in survey.members:
         if member.name in host.members and member.page_s > PAGE_S:
-            text = f"the database of {member.name} does not fit into memory, and its drive is slow"
-            advise(
-                f"{text}: reading a database page takes {1000 * member.page_s:.0f} ms; use an SSD, or add memory",
-                node=member.name,
-            )
+            text = f"the database of {member.name} does not fit into memory"
+            state_fact(f"{text}: reading a page from its drive takes {1000 * member.page_s:.0f} ms", node=member.name)
         if member.name in host.members and member.sync_s > MEMBER_SYNC_S:
             sync_time, drive_time = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
-            if member.drive_s > MEMBER_SYNC_S:
-                text = f"the drive of {member.name} needs {drive_time} for a sync, which can slow all writes"
-                advise(f"{text}; a member needs an SSD", node=member.name)
+            text = f"the drive of {member.name} needs {drive_time} for a sync"
+            if member.drive_s > DISK_SYNC_S:
+                advise(f"{text}, which can slow all writes; it is overloaded or failing", node=member.name)
+            elif member.drive_s > MEMBER_SYNC_S:
+                state_fact(f"{text}, which is usual for a hard drive", node=member.name)
             elif member.processor_s > member.sync_s / 3:
                 delays.append(f"a sync of {member.name} takes {sync_time}, although its drive needs only {drive_time}")
     for node in survey.daemons:

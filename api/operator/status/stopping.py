@@ -101,7 +101,11 @@ def _reasons_disks_are_needed(survey: StatusInputs, space: SpaceInfo, host: Host
         for scheme, names in buckets.items()
     }
     for scheme, user in (users or {Replicated(survey.config.copies): "new buckets"}).items():
-        left = {one: up[one].state for one in targets.disks_across_zones(scheme.pool) if one in up and one not in own}
+        left = {
+            one: "failed" if up[one].drive_fault else up[one].state
+            for one in targets.disks_across_zones(scheme.pool)
+            if one in up and one not in own
+        }
         if any(too_few_disks_error(targets.zones, one, left) for one in (scheme, scheme_for_part(scheme, 0))):
             yield f"too few disks would be left for writes to {user}"
         here = own & targets.zones.pool_disk_ids(scheme.pool)

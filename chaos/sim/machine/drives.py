@@ -125,7 +125,7 @@ class Drive:
         self.folder, self.host, self.sync_s = folder, host, sync_s
         self.total_bytes, self.free_bytes = TOTAL_BYTES, TOTAL_BYTES // 2
         self.failing_syncs = 0
-        self.frozen_until = 0.0
+        self.frozen_until = self.stalled_until = 0.0
         self.watchers: list[Thread] = []
         self.on_removal: Callable[[str], object] = do_nothing
         self.changed: dict[Inode, None] = {}
@@ -146,6 +146,10 @@ class Drive:
             )
             self._inodes[found.st_ino] = Inode(self, posix.open(path, flags | posix.O_NOFOLLOW), found.st_size)
         return self._inodes[found.st_ino]
+
+    def stall(self, seconds: float) -> None:
+        """Block writes and the reads of chunks and logs, as a drive does while it spins up."""
+        self.frozen_until = self.stalled_until = WORLD.now + seconds
 
     # ---- calls from simulated processes
 

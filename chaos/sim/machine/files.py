@@ -165,7 +165,7 @@ def _pwritev(fd: int, buffers: Sequence[Buffer], offset: int) -> int:
 
 def _preadv(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
     # Simulates a read with RWF_NOWAIT that fails because the page is not cached.
-    if flags and WORLD.random.random() < 0.3:
+    if flags and (WORLD.random.random() < 0.3 or WORLD.now < _stalled_until(fd)):
         raise os_error(errno.EAGAIN)
     _maybe_fail_read(fd)
     return posix.preadv(fd, buffers, offset)
@@ -176,7 +176,13 @@ def _pread(fd: int, length: int, offset: int) -> bytes:
     return posix.pread(fd, length, offset)
 
 
+def _stalled_until(fd: int) -> float:
+    return inode.drive.stalled_until if (inode := _inodes.get(fd)) else 0.0
+
+
 def _maybe_fail_read(fd: int) -> None:
+    while WORLD.now < (until := _stalled_until(fd)):
+        WORLD.wait(until)
     if (inode := _inodes.get(fd)) and inode.is_unreadable and WORLD.process.host is inode.drive.host:
         raise inode.drive.injected_error(errno.EIO)
 

@@ -10,6 +10,7 @@ import pytest
 from api.host.folders import folder as host_folder
 from api.operator.status import risk
 from api.steward.repair.repair import Repair
+from chunkd.store.store import Store
 from cluster.disk import Disk
 from cluster.limits import MIB
 from metaraft.protocol.model import ErasureCoded, Replicated
@@ -116,6 +117,19 @@ def test_a_failed_drive_is_not_given_up_if_the_quorum_needs_it_because_another_i
     wait(lambda: "the next start then prints the recovery command" in server.said)
     wait(lambda: "If the metadata is lost, run" in server.said)
     assert [text for text in ("Wait for the repair", "Unmount it") if text in server.said] == []
+
+
+@pytest.mark.simulated
+def test_without_a_quorum_a_failed_drive_is_not_up_and_its_removal_is_not_offered():
+    site, drives = large_server()
+    Store.check_mount = lambda _store: None  # only the supervisor detects the fault
+    for name in ("meta-1", "meta-2"):
+        site.run("process", "stop", name, "--force")
+    abort(drives[3])
+    shows(site, "has failed")
+    text = site.run("status", code=None)
+    assert f"{len(drives) - 1} of {len(drives)} disks" in text
+    assert "disk remove" not in text
 
 
 @pytest.mark.simulated

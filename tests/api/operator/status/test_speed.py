@@ -23,22 +23,26 @@ def usual_sync(*rounds):
 
 async def test_the_advice_names_the_cause(monkeypatch):
     table = [
-        (usual_sync((0.06, 0.0)), ResourcePressure(), ["the drive of meta-1 needs 60.0 ms"]),
+        (usual_sync((0.06, 0.0)), ResourcePressure(), ["fact: the drive of meta-1 needs 60.0 ms"]),
         (usual_sync((0.002, 0.058), (0.03, 0.03)), ResourcePressure(), ["the processors of this host are busy"]),
         (usual_sync((0.06, 0.0)), ResourcePressure(faults_per_s=90), ["this host lacks memory"]),
-        (usual_sync((0.06, 0.05)), ResourcePressure(0.1, 0.8), ["a member needs an SSD", "are busy"]),
+        (usual_sync((0.06, 0.05)), ResourcePressure(0.1, 0.8), ["are busy", "usual for a hard drive"]),
+        (usual_sync((0.6, 0.0)), ResourcePressure(), ["advice: the drive of meta-1 needs 600.0 ms"]),
         (usual_sync((0.002, 0.0)), ResourcePressure(0.7, 0.3), []),
     ]
     async with watched(members=1, chunkds=1) as w:
         for sync, w.cluster.apps.nodes.workers.pressure, expected in table:
             monkeypatch.setattr(ReadyLoop, "typical_sync_time", sync)
-            texts = [one["text"] for one in (await w.facts())["findings"] if one["subject"] == "speed"]
+            texts = [
+                "{severity}: {text}".format(**one) for one in (await w.facts())["findings"] if one["subject"] == "speed"
+            ]
             assert all(part in text for part, text in zip(expected, texts, strict=True))
 
 
-async def test_a_large_database_needs_advice_only_on_a_slow_drive(monkeypatch):
+async def test_a_large_database_is_shown_only_on_a_slow_drive(monkeypatch):
     monkeypatch.setattr("metaraft.rows.lmdb.memory_bytes", lambda: 0)
     async with watched(members=1, chunkds=1) as w:
-        for page_s, is_advised in ((0.0005, False), (0.008, True)):
+        for page_s, expected in ((0.0005, []), (0.008, ["fact"])):
             monkeypatch.setattr("metaraft.rows.cold_pages.PageFaultTracker.page_read_s", page_s)
-            assert any("does not fit into memory" in one["text"] for one in (await w.facts())["findings"]) == is_advised
+            findings = (await w.facts())["findings"]
+            assert [one["severity"] for one in findings if "does not fit into memory" in one["text"]] == expected
