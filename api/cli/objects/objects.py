@@ -184,8 +184,10 @@ def list_files_to_upload(
 
     A file whose name cannot be a key is added to `skipped`.
     """
+    if not folder.exists():
+        raise Refused("NoSuchFile", f"{folder} does not exist")
     if not folder.is_dir():
-        raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a directory")
+        raise Refused("NotAFolder", f"{folder} is not a directory")
 
     def fail(error: OSError) -> None:
         raise error  # raise the listing error, because otherwise an unreadable folder would look empty

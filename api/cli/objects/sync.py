@@ -157,8 +157,9 @@ def _is_upload_direction(source: str, target: str) -> bool:
     elif kinds == [None, None]:
         kinds = ["folder" if Path(text).is_dir() else "bucket" for text in (source, target)]
         if "folder" not in kinds:
+            fault = "is not a folder" if Path(source).exists() else "does not exist"
             raise click.UsageError(
-                f"there is no folder {source!r}; to download a bucket into a new folder, write ./FOLDER "
+                f"{source!r} {fault}; to download a bucket into a new folder, write ./FOLDER "
                 "(`trilith cp -r` copies between buckets)"
             )
     if kinds[0] == kinds[1]:

@@ -92,7 +92,8 @@ async def test_a_download_records_which_folders_are_mount_points(tmp_path, monke
 async def test_a_missing_source_folder_is_named(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     async with commands() as (trilith, _):
-        assert "there is no folder 'absent'" in (await trilith("sync", "absent", "default", code=2)).stderr
+        assert "absent does not exist" in (await trilith("sync", "./absent", "default", code=3)).stderr
+        assert "'absent' does not exist" in (await trilith("sync", "absent", "default", code=2)).stderr
 
 
 async def test_an_empty_argument_is_not_the_current_folder(tmp_path, monkeypatch):
