@@ -5,7 +5,8 @@ The `@described` decorator of the view says what the request needs:
 * `action` is checked against the bucket in the path, and against the key in the path or in the parameter `key`.
 * With `authorized_by_view`, the caller only needs the action for some object of the bucket. The view then authorizes
   the request, because the decision depends on the body.
-* A caller who has the `admin_action` acts with the privileges of the root key.
+* The caller also needs the `admin_action`, and then acts with the privileges of the root key. With `is_admin_optional`,
+  other callers reach the view too, without those privileges.
 * Logs and metrics name the request by its method and `logged_as`, which defaults to the last segment of the route.
 
 Access is denied by default: only the root key may call a view without an action. An anonymous caller gets the same 401
@@ -24,7 +25,6 @@ from api.core.access.encryption import ENCRYPTION_KEYS
 from api.core.access.preconditions import headers_need_read_permission
 from api.core.access.principal import ConditionValues, Context, access_denied_error, common_condition_keys
 from api.core.operations.names import decode_key
-from api.core.operations.quotas import require_quota_administrator
 from api.core.operations.values import maybe_parse_upload_id
 from api.protocols.rest.errors import error_response
 from api.protocols.rest.headers import (
@@ -81,7 +81,7 @@ async def authorize_request(request: RestRequest, operation: Operation | None) -
     else:
         principal, message, _ = await services.authenticator.authenticate_request(message)
     request.message = message
-    if principal.kind == "anonymous" and action in ("", ANY_KEY):
+    if principal.kind == "anonymous" and (action in ("", ANY_KEY) or (operation and operation.needs_admin)):
         raise access_denied_error(principal, "")
     if request.url_rule is None:
         return None  # Quart raises the routing error
@@ -101,8 +101,9 @@ async def authorize_request(request: RestRequest, operation: Operation | None) -
     request.context = context or Context(
         message.client, partial(_condition_keys, message, subject, action, request.query)
     )
+    # This check comes first, because an error about a denied S3 action would suggest that granting it is enough.
     if operation.admin_action and principal.kind != "anonymous":
-        await _check_admin_action(request, operation.admin_action)
+        await _check_admin_action(request, operation)
     if action not in ("", ANY_KEY):
         await _authorize_action(request, operation, action, version)
     reject_unknown_parameters(request.query, *operation.query)
@@ -144,17 +145,16 @@ def _parse_names(request: RestRequest, operation: Operation) -> VersionSelector 
     return requested_version(query) if "version" in operation.query else None
 
 
-async def _check_admin_action(request: RestRequest, action: str) -> None:
-    """Record in the request's `call` whether the caller may perform the administrative action.
+async def _check_admin_action(request: RestRequest, operation: Operation) -> None:
+    """Record in the request's `call` whether the caller may perform the operation's administrative action.
 
-    Raises Refused (AccessDenied) if a caller without that permission tries to change a quota or a rate limit.
+    Raises Refused (AccessDenied) if the caller may not, unless that action is optional.
     """
+    action = operation.admin_action
     with suppress_refused("AccessDenied"):
         await request.services.authorizer.administrators.require(action, request.call, request.context)
-    if action == "trilith:ManageQuotas":
-        # Check the administrative permission first, because an error about a denied S3 action would suggest that
-        # granting that action is enough.
-        require_quota_administrator(request.call)
+    if operation.needs_admin and not request.call.is_operator:
+        raise Refused("AccessDenied", f"only the root key and administrators with {action} may do this")
 
 
 async def _authorize_action(

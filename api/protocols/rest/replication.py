@@ -91,6 +91,7 @@ async def list_replication_differences() -> Response:
     body=Configuration,
     headers=("If-Match",),
     admin_action="trilith:ManageTargets",
+    is_admin_optional=True,
 )
 async def put_replication() -> Response:
     """Replace the bucket's replication rules. Returns 204, with an `x-trilith-warning` header for each warning

@@ -34,6 +34,10 @@ def openapi_blueprint(
             current_app.extensions["openapi"] = build_document(title, text, described_routes(), error)
         return jsonify(current_app.extensions["openapi"])
 
+    def describe_permissions(operation: Operation) -> str:
+        usual = "Needs any valid key." if operation.action == ANY_KEY else needs(operation.action)
+        return f"{usual} Also needs `{operation.admin_action}`." if operation.needs_admin else usual
+
     def described_routes() -> list[Route]:
         return [
             Route(
@@ -41,7 +45,7 @@ def openapi_blueprint(
                 re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", rule.rule),
                 replace(operation, headers=operation.headers + (() if method in ("GET", "HEAD") else write_headers)),
                 operation.tag or rule.endpoint.partition(".")[0],
-                "Needs any valid key." if operation.action == ANY_KEY else needs(operation.action),
+                describe_permissions(operation),
             )
             for rule in current_app.url_map.iter_rules()
             if (operation := openapi_operation_of(current_app.view_functions[rule.endpoint])) is not None

@@ -27,8 +27,14 @@ class Operation:
     tag: str
     authorized_by_view: bool
     admin_action: str
+    is_admin_optional: bool
     logged_as: str
     text: str = ""
+
+    @property
+    def needs_admin(self) -> bool:
+        """Whether only callers with the `admin_action` may call the view."""
+        return bool(self.admin_action) and not self.is_admin_optional
 
 
 def described[**P](
@@ -43,6 +49,7 @@ def described[**P](
     tag: str = "",
     authorized_by_view: bool = False,
     admin_action: str = "",
+    is_admin_optional: bool = False,
     logged_as: str = "",
 ) -> Callable[[Callable[P, object]], Callable[P, Any]]:
     """Return a decorator that attaches a description to a view.
@@ -55,12 +62,23 @@ def described[**P](
       `*` is a pattern, and is omitted from the OpenAPI document.
     * `tag` groups the operation in the OpenAPI document, and defaults to the group of its blueprint.
 
-    `api.protocols.rest.authorization` explains the last three arguments, which only the REST API uses.
+    `api.protocols.rest.authorization` explains the last four arguments, which only the REST API uses.
     """
     alternatives = returns if isinstance(returns, tuple) else () if returns is None else (returns,)
     statuses = (status,) if isinstance(status, int) else status or (200 if alternatives else 204,)
     operation = Operation(
-        name, action, body, alternatives, statuses, query, headers, tag, authorized_by_view, admin_action, logged_as
+        name,
+        action,
+        body,
+        alternatives,
+        statuses,
+        query,
+        headers,
+        tag,
+        authorized_by_view,
+        admin_action,
+        is_admin_optional,
+        logged_as,
     )
 
     def mark(view: Callable[P, object]) -> Callable[P, Any]:  # Any, because Quart's types lack our own `Response`

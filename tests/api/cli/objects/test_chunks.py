@@ -96,6 +96,9 @@ async def test_only_an_administrator_who_may_read_the_object_sees_its_chunks():
         for number, (policies, status) in enumerate(table):
             user = await root.add_user(f"u{number}", *policies)
             assert (await user.call("GET", f"/rest{path}")).status == status, policies
+        assert (await user.call("GET", f"/rest{path}&unknown=1")).status == 403  # before the request is validated
+        document = (await cluster.call("GET", "/openapi.json")).body
+        assert b"Needs `s3:GetObject`. Also needs `trilith:RunChecks`." in document
         public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::default/*"}
         await cluster.done("PUT", "/buckets/default/policy", {"Statement": public})
         assert (await cluster.call("GET", "/objects/a", key=None)).status == 200
