@@ -14,7 +14,11 @@ from api.cli.minio_server.mc_admin import call_admin
 from api.cli.minio_server.mc_aliases import McGroup, RemotePath, run_trilith_command, target_argument
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import put_object_subresource, tagging_document
+from api.core.access.policies.decision import Bucket
+from api.core.access.policies.document import parse
 from api.core.access.policies.minio import as_list
+from api.core.access.policies.minio_imports import import_bucket_policy
+from api.core.operations.permissions.access_modes import find_folder_exposures
 from api.migration.minio.server.buckets import ANONYMOUS_MODES, Statement, apply_anonymous_mode
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
@@ -111,11 +115,26 @@ def set_mode(mode: str, target: RemotePath) -> None:
             found = json.loads(client.call("GET", path, query=query).body())["Statement"]
             current = [found] if isinstance(found, dict) else found
         if wanted := apply_anonymous_mode(current, target.bucket, target.key.removesuffix("*"), mode):
-            client.send_bytes(
-                "PUT", path, json.dumps({"Version": "2012-10-17", "Statement": wanted}).encode(), query
-            ).body()
+            policy = json.dumps({"Version": "2012-10-17", "Statement": wanted}).encode()
+            client.send_bytes("PUT", path, policy, query).body()
+            if not ANONYMOUS_MODES[mode]:
+                _require_private(policy, target.bucket, target.key.removesuffix("*"))
         else:
             client.call("DELETE", path, query=query).body()
+
+
+def _require_private(document: bytes, bucket: str, prefix: str) -> None:
+    """Raise Refused (StillPublic) if a bucket policy lets the public access or list some key with this prefix."""
+    try:
+        policy = parse(document, "bucket", bucket)
+    except Refused:  # the server has accepted the document, so it is in MinIO's dialect
+        policy = parse(import_bucket_policy(document, bucket)[0], "bucket", bucket)
+    if exposures := [one.by for one in find_folder_exposures(Bucket("", "", policy), bucket, prefix) if one.certain]:
+        raise Refused(
+            "StillPublic",
+            f"{bucket}/{prefix} is still public through {' and '.join(exposures)}; run `mc anonymous set none` for "
+            "each public prefix, or replace the policy with `mc anonymous set-json`",
+        )
 
 
 @anonymous.command()
