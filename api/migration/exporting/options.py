@@ -45,6 +45,7 @@ class Consent:
 
     `registered_as` is the name of the registered target that the bucket belongs to, if any. `confirmed` lists the
     protections that the confirmed plan weakens. It is None if the owner has agreed in advance, with `--yes`.
+    `suspicion` says why the bucket may be a registered target under another address. `--delete` then does not apply.
 
     Each method returns why the change is not allowed, or an empty string if it is allowed. `is_own` means that this
     cluster once had the item.
@@ -54,6 +55,7 @@ class Consent:
     options: Options
     registered_as: str = ""
     confirmed: Collection[str] | None = None
+    suspicion: str = ""
 
     @property
     def covers_foreign(self) -> bool:
@@ -63,7 +65,7 @@ class Consent:
     @property
     def bypasses_locks(self) -> bool:
         """Whether legal holds and governance retentions may be lifted."""
-        return self.options.deletes and self.options.bypasses_locks and not self.registered_as
+        return self.options.deletes and self.options.bypasses_locks and not (self.registered_as or self.suspicion)
 
     def add_delete_option(self, option: str) -> str:
         """Return an option together with `--delete`, unless the owner has passed that already."""
@@ -79,7 +81,9 @@ class Consent:
 
     def why_not_remove(self, *, is_own: bool) -> str:
         """Decide whether a version, a setting or the bucket may be removed."""
-        return self.why_not_replace(is_own=is_own) or ("" if self.options.deletes else "pass --delete to remove it")
+        return self.why_not_replace(is_own=is_own) or (
+            self.suspicion if self.options.deletes else "pass --delete to remove it"
+        )
 
     def why_not_weaken(self, protection: str, *, is_own: bool) -> str:
         """Decide whether a protection may be weakened. `protection` is its name in the plan."""
@@ -87,6 +91,8 @@ class Consent:
             return why
         if not self.options.deletes:
             return "it protects the bucket; pass --delete to change it"
+        if self.suspicion:
+            return self.suspicion
         if self.confirmed is not None and protection not in self.confirmed:
             return "the confirmed plan did not list this change; run the export again"
         return ""

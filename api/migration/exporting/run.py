@@ -57,6 +57,10 @@ _USERS_NEED_MINIO_MESSAGE = (
     "users and access keys are exported only to MinIO; to copy them to another Trilith cluster, "
     "see `trilith export --help`"
 )
+_TARGETS_UNKNOWN_MESSAGE = (
+    "the bucket may be a replication target of this cluster; to rule that out, the export needs the operator port "
+    "and the permission trilith:ReadTargets"
+)
 _WEAKER_DENY_MESSAGE = (
     "it is exported unchanged, but MinIO does not apply its Deny statements to object attributes or to version listings"
 )
@@ -80,6 +84,9 @@ class Export(contextlib.ExitStack):
         super().__init__()
         self._options, self._seed, self.report = options, cluster.secret_key, ExportReport()
         self._confirmed: Collection[str] | None = None
+        self._registered: dict[str, str] = {}
+        self._suspicions: dict[str, str] = {}
+        self._general_suspicion = ""
         self.users: MinioUserSync | None = None
         bucket_endpoints: dict[str, BucketEndpoint] = {}
         connect_source = partial(ClusterClient, cluster, {new: old for old, new in options.new_names.items()})
@@ -103,7 +110,7 @@ class Export(contextlib.ExitStack):
             name = f"{ours.id or cluster.endpoint} for an export"
             record = stack.enter_context(ImportRecord(name, target.endpoint))
             imports = open_import_records(stack, (target.endpoint, f"MinIO {theirs.id}"), cluster.endpoint, ours.id)
-            self._registered = self._find_registered_buckets(target.endpoint)
+            self._find_registered_buckets(target.endpoint)
             # Reading the users can switch this process to the account that owns the cluster, so the records come first.
             self._identities: ClusterIdentities | None = options.identities() if options.identities else None
             takeover = self._identities.takeover if self._identities else None
@@ -194,11 +201,13 @@ class Export(contextlib.ExitStack):
                 raise Refused("InvalidArgument", f"the buckets {other} and {name} would both be exported to {new}")
         return found
 
-    def _find_registered_buckets(self, endpoint: str) -> dict[str, str]:
-        """Return the name of the registered target that each of the target's buckets belongs to.
+    def _find_registered_buckets(self, endpoint: str) -> None:
+        """Record which of the target's buckets belong to a registered target, and which may.
 
-        A store can have several URLs. So a bucket that the owner wants to make equal must not even have the same name
-        as a registered one, and the registered targets must be readable. Raises Refused (RegisteredTarget) otherwise.
+        A store can have several URLs, so `--delete` spares each bucket with the name of a registered one.
+
+        A bucket that the owner wants to make equal must not even have such a name, and the registered targets must be
+        readable. Raises Refused (RegisteredTarget) otherwise.
         """
         registered: Mapping[str, str] = {}
         try:
@@ -209,7 +218,10 @@ class Export(contextlib.ExitStack):
                 raise Refused("RegisteredTarget", message) from error
             if self._options.deletes:
                 self.report.add_note(f"the targets of this cluster cannot be read: {error.message}")
-        found = {}
+                if any(
+                    _may_replicate(self._cluster, one) for one in self._options.buckets or list_buckets(self._cluster)
+                ):
+                    self._general_suspicion = _TARGETS_UNKNOWN_MESSAGE
         for name, url in ((name, url) for name, url in registered.items() if url.startswith("s3+")):
             server, _, bucket = url.removeprefix("s3+").rpartition("/")
             if bucket in self._options.equal_buckets:
@@ -219,8 +231,11 @@ class Export(contextlib.ExitStack):
                     f"replicas; leave out --make-equal {bucket}, or first run `trilith target remove {name}`",
                 )
             if may_be_same_server(server, endpoint):
-                found[bucket] = name
-        return found
+                self._registered[bucket] = name
+            self._suspicions[bucket] = (
+                f"the bucket may be this cluster's target {name} ({url}); to apply --delete to it, "
+                f"first run `trilith target remove {name}`"
+            )
 
     def _require_objects_if_foreign_data_is_deleted(self) -> None:
         """Check that a cluster that replaces foreign data is not empty, as it is if its volume was not mounted. Raises
@@ -276,7 +291,8 @@ class Export(contextlib.ExitStack):
         )
 
     def _consent(self, bucket: str) -> Consent:
-        return Consent(bucket, self._options, self._registered.get(bucket, ""), self._confirmed)
+        suspicion = self._suspicions.get(bucket, self._general_suspicion)
+        return Consent(bucket, self._options, self._registered.get(bucket, ""), self._confirmed, suspicion)
 
     @contextlib.contextmanager
     def _record_bucket_error(self, name: str, failed: ReportedItems) -> Iterator[None]:
@@ -314,3 +330,11 @@ def _has_bucket(cluster: S3Client, name: str) -> bool:
         return get_versioning(cluster, name) is not None
     except Refused as error:
         return error.code != "InvalidBucketName"
+
+
+def _may_replicate(cluster: S3Client, bucket: str) -> bool:
+    """Return whether a bucket has replication rules, or the access key may not read them."""
+    try:
+        return bool(cluster.get_xml(s3_path(bucket), {"replication": ""}).all("Rule"))
+    except Refused as error:
+        return http_status_of(error) != "404"

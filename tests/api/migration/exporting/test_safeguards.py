@@ -2,9 +2,11 @@
 
 import pytest
 
+from api.cli.exporting import s3_command
 from api.client.endpoint import ConnectionSettings
 from api.migration.exporting.options import Options
 from api.migration.exporting.run import Export
+from cluster.errors import Unavailable
 from tests.api.migration.exporting.proxy import proxy, refusal
 from tests.api.migration.importing.between_clusters import blocking
 from tests.http_response import HttpResponse
@@ -157,6 +159,35 @@ def test_a_registered_target_stays_even_if_it_is_named(here, there, tmp_path):
     with proxy(there, hides_trilith=False) as alias:
         assert error_code(export(here, alias, *DELETE, "--make-equal=vault", code=1)) == "RegisteredTarget"
     assert keys_in(there, "vault") == {"backup", "other", "replica"}
+
+
+@blocking
+def test_delete_spares_a_replication_target_under_another_address(here, there, tmp_path, monkeypatch):
+    def must(*words):
+        assert (done := run_command(here, *words)).exit_code == 0, done.output
+
+    def fail(_cluster):
+        raise Unavailable("NotConnected", "the operator port does not respond")
+
+    fill(here, "/vault", "/vault/copy", "/shop", "/shop/copy", "/origin")
+    (tmp_path / "secret").write_text(there.key[1])
+    with proxy(there, hides_trilith=False) as alias:
+        export(here, alias)
+        for path in ("/vault/copy", "/shop/copy"):
+            here.must("DELETE", path)
+        login = f"--login={there.key[0]}", f"--password-file={tmp_path}/secret"
+        must("target", "add", "offsite", f"s3+{there.url}/vault", *login)
+        [why] = export(here, alias, *DELETE, code=8)["kept"].values()
+        assert "may be this cluster's target offsite" in why
+        assert (keys_in(there, "vault"), keys_in(there, "shop")) == ({"copy"}, set())
+
+        here.must("DELETE", "/vault")
+        export(here, alias, *DELETE, code=8)
+        must("bucket", "set", "origin", "--versioning")
+        must("replication", "add", "origin", "offsite")
+        monkeypatch.setattr(s3_command, "_read_registered_targets", fail)
+        assert "may be a replication target" in str(export(here, alias, *DELETE, code=8))
+    assert keys_in(there, "vault") == {"copy"}
 
 
 @blocking
