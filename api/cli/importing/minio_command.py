@@ -21,7 +21,7 @@ from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_connection_settings
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
-from api.migration.importing.report import Report
+from api.migration.importing.report import Remark, Report
 from api.migration.importing.run import Options, Plan, plan_import
 from api.migration.minio.drives.client import make_volume_source
 from api.migration.minio.drives.listed import ListingCache
@@ -110,7 +110,7 @@ def minio(
         outcome = import_scanned_drives(
             volume, found, access, operator, printing, report, root=None if no_users else ""
         )
-    report.settings += found.notes + _describe_minio_config(volume)
+    report.settings += map(Remark, found.notes + _describe_minio_config(volume))
     if any((one / JOURNAL_FILE).exists() for one in given):
         report.settings.append(f"the objects that a takeover has already moved from these folders into {INNER_NAME}")
     # MinIO does not lock its folders, so the only sign that it is still running is that the folders changed during the

@@ -28,7 +28,7 @@ def run_import_and_print_result(
     plan: bool,
     as_json: bool,
 ) -> None:
-    """Plan or run an import, and print the result. Exits with INCOMPLETE if an object is not copied."""
+    """Plan or run an import, and print the result. Exits with INCOMPLETE if an object or setting is not copied."""
     if plan:
         planned = plan_import(source, access, buckets, options)
         print_import_plan(planned, as_json=as_json)
@@ -41,10 +41,10 @@ def run_import_and_print_result(
 
 
 def print_report_and_set_exit_code(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
-    """Print the import report. Exit with INCOMPLETE if an object was not copied, or if the source's listing may be
-    incomplete."""
+    """Print the import report. Exit with INCOMPLETE if an object or a setting was not copied, or if the source's
+    listing may be incomplete."""
     print_import_report(report, as_json=as_json, more=more)
-    if not report.is_complete or report.is_partial:
+    if not report.is_complete or report.is_partial or report.has_omissions:
         raise SystemExit(CommandExit.INCOMPLETE)
 
 
@@ -108,6 +108,7 @@ def _bucket_plan_json(plan: BucketPlan) -> dict[str, object]:
         "not_supported",
         "error" if plan.error else "differences",
     )
+    plan = replace(plan, not_supported=[*map(str, plan.not_supported)])  # msgspec does not encode a Remark
     return {name: getattr(plan, name) for name in names} | (
         {"errors": plan.damaged.first} if plan.damaged.count else {}
     )

@@ -40,7 +40,7 @@ from api.migration.importing.listing import (
 )
 from api.migration.importing.metadata import describe_unreadable_metadata
 from api.migration.importing.record import CopiedSetting, ImportRecord
-from api.migration.importing.report import NAMES_MAX, ObjectCounts, Report
+from api.migration.importing.report import NAMES_MAX, ObjectCounts, Remark, Report
 from api.migration.importing.settings import SettingsCopier, get_versioning
 from api.migration.importing.source import is_from_source
 from api.migration.importing.source_settings import has_object_acls
@@ -329,7 +329,9 @@ class Import:
         if known is not None and known.source != date:
             self.record.forget_bucket(name)
             self.report.settings.append(
-                f"{name}: the bucket was created again at the source, so the earlier copies and settings are kept"
+                Remark(
+                    f"{name}: the bucket was created again at the source, so the earlier copies and settings are kept"
+                )
             )
         self.record.set_setting(name, _CREATION_DATE, CopiedSetting(date, date))
 
@@ -400,7 +402,9 @@ class Import:
         report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
             report.settings.append(
-                f"{name}: the bucket is empty at the source, so as a precaution nothing is deleted in this cluster"
+                Remark(
+                    f"{name}: the bucket is empty at the source, so as a precaution nothing is deleted in this cluster"
+                )
             )
         report.count.add(total)
 

@@ -11,6 +11,7 @@ from api.client.progress import escape_for_terminal
 from api.migration.importing.buckets import Import
 from api.migration.importing.changes import ChangedKeys, MinioChangeTracker
 from api.migration.importing.listing import list_buckets
+from api.migration.importing.report import Remark
 from api.migration.importing.source import SourceStore
 from cluster.errors import TrilithError, Unavailable
 
@@ -46,7 +47,7 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
             seen.update(names)
             gone = sorted(seen.difference(names))
             report.settings += [
-                f"{name}: it was deleted at the source, but the bucket is kept in this cluster" for name in gone
+                Remark(f"{name}: it was deleted at the source, but the bucket is kept in this cluster") for name in gone
             ]
             ended_s = time.monotonic()
             if before != (report.copied, report.deleted, report.retagged):

@@ -30,7 +30,7 @@ from api.migration.importing.listing import (
     list_versions_with_tags,
     order_oldest_first,
 )
-from api.migration.importing.report import ReportedItems
+from api.migration.importing.report import Remark, ReportedItems
 from api.migration.importing.scratch import TemporaryDatabase
 from api.migration.importing.settings import Versioning, get_versioning
 from api.migration.importing.workers import Workers
@@ -157,7 +157,9 @@ class Inventory(TemporaryDatabase):
             self.hides_versions = bool(state) or (state is None and http_status_of(error) == "403")
         if self.hides_versions:
             self.notes.append(
-                f"{self.bucket}: older versions, if any, cannot be copied, because the source refuses to list them"
+                Remark(
+                    f"{self.bucket}: older versions, if any, cannot be copied, because the source refuses to list them"
+                )
             )
         if self.hides_versions and state:
             # Leave versioning off for the bucket in this cluster. Otherwise, deleting an imported object would bring
@@ -180,8 +182,10 @@ class Inventory(TemporaryDatabase):
             if self._list is list_objects or not _is_error_response(error):
                 raise
             self.notes.append(
-                f"{self.bucket}: ListObjectsV2 failed with {error.code}, so objects that appear only in that listing "
-                "are not copied"
+                Remark(
+                    f"{self.bucket}: ListObjectsV2 failed with {error.code}, so objects that appear only in that "
+                    "listing are not copied"
+                )
             )
         if self.hides_versions and not self.is_partial and self._newest_object_has_version_id(client):
             self.notes.append(
@@ -308,7 +312,9 @@ class Inventory(TemporaryDatabase):
                 return ""
             if not _is_error_response(error):
                 raise
-            self.notes.append(f"{self.bucket}: versioning: the setting cannot be read at the source ({error.code})")
+            self.notes.append(
+                Remark(f"{self.bucket}: versioning: the setting cannot be read at the source ({error.code})")
+            )
             return None
         if state is None:
             raise Refused("NoSuchBucket", f"the source has no bucket {self.bucket!r}")

@@ -14,6 +14,7 @@ from api.client.inventory import inventory_path, list_inventories
 from api.client.s3 import S3Client, server_reason_of
 from api.core.operations.inventory.configuration import InventoryConfiguration, InventoryDestination
 from api.migration.importing.record import CopiedSetting, ImportRecord
+from api.migration.importing.report import Remark
 from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
@@ -33,7 +34,8 @@ def copy_inventories(target: S3Client, record: ImportRecord, bucket: str, docume
         except Refused as error:
             why = server_reason_of(error)
         if why:
-            yield f"{bucket}: inventory configuration {element.value('Id')}: {why}"
+            line = f"{bucket}: inventory configuration {element.value('Id')}: {why}"
+            yield Remark(line) if isinstance(why, Remark) else line
     if listed.value("IsTruncated") == "true":
         yield f"{bucket}: only the first {len(listed.all(ROOT))} inventory configurations were copied"
 
@@ -56,7 +58,9 @@ def _copy_configuration(target: S3Client, record: ImportRecord, bucket: str, ele
             client.send_json("PUT", inventory_path(bucket, given.id), wanted).body()
             record.set_setting(bucket, name, CopiedSetting(_to_json(wanted), _to_json(wanted)))
     command = f"trilith inventory set {bucket} {given.id} --frequency {given.schedule.frequency.lower()}"
-    return f"its schedule is disabled; after the last import, `{command}` turns it on" if given.is_enabled else ""
+    return (
+        Remark(f"its schedule is disabled; after the last import, `{command}` turns it on") if given.is_enabled else ""
+    )
 
 
 def _to_json(configuration: InventoryConfiguration | None) -> str:

@@ -9,6 +9,7 @@ from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
 from api.client.s3_writes import lock_from_headers, tagging_header, unexpired_object_lock
 from api.migration.importing.listing import NULL, Version, encode_tags
+from api.migration.importing.report import LOST_ACLS, LOST_LOCKS, Remark
 from api.migration.importing.source_settings import read_acl
 from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.protocols.s3.formats.locks import lock_headers
@@ -49,14 +50,14 @@ def build_copy_headers(
     if has_lock:
         headers.update(lock)
     elif lock:
-        lost.append("retention and legal holds of objects")
+        lost.append(LOST_LOCKS)
     if given.get("x-amz-tagging-count", "0") != "0":
         with _record_feature_if_refused("tags of objects", lost):
             headers["x-amz-tagging"] = tagging_header(fetch_tags(client, path, version_query))
     if has_acls:
-        with _record_feature_if_refused("access control lists of objects", lost):
+        with _record_feature_if_refused(LOST_ACLS, lost):
             if read_acl(client, path, version_query).grants:
-                lost.append("access control lists of objects")
+                lost.append(LOST_ACLS)
     return headers, lost
 
 
@@ -120,7 +121,7 @@ def describe_unreadable_metadata(source: S3Client, bucket: str, version: Version
             source.call("GET", s3_path(bucket, version.key), query=which | {name: ""}, repeatable=False).body()
         except TrilithError as error:
             if http_status_of(error) == "403":
-                yield f"{bucket}: the {what} of objects cannot be copied, because the source denies access"
+                yield Remark(f"{bucket}: the {what} of objects cannot be copied, because the source denies access")
 
 
 def fetch_active_lock(client: S3Client, bucket: str, version: Version) -> Lock:

@@ -19,6 +19,10 @@ from cluster.text import human_bytes, human_seconds, plural_with_commas
 NAMES_MAX = 1000
 """The maximum number of object names that a report lists. Additional objects are only counted."""
 
+LOST_LOCKS = "retention and legal holds of objects"
+LOST_ACLS = "access control lists of objects"
+LOST_ENCRYPTION = "server-side encryption of objects"
+
 _RATE_WINDOW_S = 30.0
 """The approximate time window over which the transfer rate is averaged."""
 
@@ -30,6 +34,12 @@ def add_kms_advice(message: str) -> str:
     """
     more = "; add `--for '*'` so that all users may use the key, as in MinIO" if "trilith kms add" in message else ""
     return message + more
+
+
+class Remark(str):
+    """A line among a report's settings that does not show that anything is missing, and so does not fail an import."""
+
+    __slots__ = ()
 
 
 @dataclass(slots=True)
@@ -176,7 +186,7 @@ class Report:
     @property
     def not_copied(self) -> list[str]:
         """A report line for each setting and each object feature that was not copied."""
-        return self.settings + [
+        return [*map(str, self.settings)] + [
             f"{what} ({plural_with_commas(count, 'object')})"
             for what, count in sorted(self.count.lost.items())
             if count
@@ -186,6 +196,12 @@ class Report:
     def is_complete(self) -> bool:
         """Whether all objects were copied."""
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
+
+    @property
+    def has_omissions(self) -> bool:
+        """Whether a setting, or a protection of an object, was not copied."""
+        has_lost = any(self.count.lost.get(what) for what in (LOST_LOCKS, LOST_ACLS, LOST_ENCRYPTION))
+        return has_lost or not all(isinstance(line, Remark) for line in self.settings)
 
     def summarize_comparison_with_source(self, *, kept_buckets: int) -> str:
         """Return a phrase that summarizes how this cluster compares with the source after a pass.

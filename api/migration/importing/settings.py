@@ -35,7 +35,7 @@ from api.migration.importing.exposure import (
 from api.migration.importing.inventory_configurations import copy_inventories
 from api.migration.importing.listing import list_objects
 from api.migration.importing.record import CopiedSetting, ImportRecord
-from api.migration.importing.report import add_kms_advice
+from api.migration.importing.report import Remark, add_kms_advice
 from api.migration.importing.source_settings import (
     DEFAULTS_WITH_ACLS,
     GROUP_URI_PREFIX,
@@ -224,7 +224,8 @@ class SettingsCopier:
                 why = add_kms_advice(server_reason_of(error))
             if why:
                 lacks_policy |= name == "policy"
-                yield f"{bucket}: {setting.title}: {why}"
+                line = f"{bucket}: {setting.title}: {why}"
+                yield Remark(line) if isinstance(why, Remark) else line
         if found.acl is not None:
             lacks_denial = lacks_policy and b'"Deny"' in found.documents.get("policy", b"")
             yield from self._copy_acl(
@@ -404,7 +405,7 @@ class SettingsCopier:
         if copied is not None:
             self._record.set_setting(bucket, name, None)
         if not is_copy and name == "policy" and _is_policy_public(bucket, document):
-            return "the source has no bucket policy, but the public policy in this cluster is kept"
+            return Remark("the source has no bucket policy, but the public policy in this cluster is kept")
         return ""
 
     # ---- the access control list
@@ -507,7 +508,9 @@ def _describe_omitted_parts(bucket: str, found: SourceSettings) -> Iterator[str]
         yield f"{bucket}: ACL grants to individual users are not imported: {', '.join(to_users)}"
     for code in sorted(set(found.unreadable.values())):
         titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
-        yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
+        line = f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
+        # A key that may only list and read gets this error from every bucket, even from one without settings.
+        yield Remark(line) if code == "AccessDenied" else line
 
 
 def _expiry_warning(rules: str, key: str) -> str:

@@ -48,6 +48,7 @@ from api.migration.importing.direct import VERIFIED_HEADER
 from api.migration.importing.listing import NULL, Version, head_version
 from api.migration.importing.metadata import ENCRYPTION, build_copy_headers
 from api.migration.importing.record import ImportRecord
+from api.migration.importing.report import LOST_ENCRYPTION
 from api.protocols.s3.formats.locks import HOLD, MODE, lock_headers
 from api.protocols.s3.formats.originals import QUIET, original_attributes_header
 from api.runtime.http.storage_classes import STORAGE_CLASS
@@ -309,7 +310,7 @@ class Transfer:
                 )
         if self._drops_encryption:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
-            lost.append("server-side encryption of objects")
+            lost.append(LOST_ENCRYPTION)
         if self._drops_storage_class and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lost.append("storage classes that this cluster does not have")

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
-from api.migration.importing.report import Report, ReportedItems
+from api.migration.importing.report import Remark, Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, run_import
 from api.migration.minio.drives.client import make_volume_source
 from api.migration.minio.drives.survey import DriveScanResult
@@ -58,7 +58,7 @@ def import_scanned_drives(
         users = plan_users(volume, root)
         creation = UserImporter(users, access, operator)
         creation.run()
-        notes += [f"{what}: {reason}" for what, reason in users.notes.items()]
+        notes += [Remark(f"{what}: {reason}") for what, reason in users.notes.items()]
         losses, created = users.losses | losses, creation.created
     before_objects(ReportedItems(len(losses) + found.losses.count - len(found.losses.first), losses))
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])

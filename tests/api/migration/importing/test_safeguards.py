@@ -7,7 +7,7 @@ import pytest
 from api.client.http import http_status_of
 from api.client.s3 import S3Client
 from api.migration.importing.lifecycle import without_additional_expiry
-from api.migration.importing.listing import list_objects
+from api.migration.importing.listing import list_buckets_with_dates, list_objects
 from api.migration.importing.run import Options, run_import
 from api.migration.importing.source import SourceStore
 from api.protocols.s3.protocol import xml
@@ -18,6 +18,7 @@ from tests.api.migration.importing.between_clusters import _environment, blockin
 from tests.api.migration.importing.buckets import put
 from tests.api.migration.importing.odd_source import Stored, odd_source, refusal
 from tests.api.served_cluster import served
+from tests.polling import block_until
 
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 
@@ -96,7 +97,8 @@ def test_private_objects_go_into_a_public_bucket_only_if_allowed(source, target,
         put(old, "box", key, b"1")
     assert "--allow-public" in imported(source, target, code=8)["errors"]["box/wages"]
     assert keys(new) == ["open/page"]
-    imported(source, target, "--allow-public")
+    [line] = imported(source, target, "--allow-public", code=8)["not_copied"]
+    assert line.startswith("box: the policy: the source has a different value")
     assert is_public(new, "wages")
 
 
@@ -128,7 +130,7 @@ def test_a_policy_is_not_copied_without_the_block_that_disables_it(source, targe
     store(old, "policy", policy())
     store(old, "publicAccessBlock", block("RestrictPublicBuckets"))
     store(new, "publicAccessBlock", block("BlockPublicAcls"))
-    assert "the source disables this public policy" in str(imported(source, target)["not_copied"])
+    assert "the source disables this public policy" in str(imported(source, target, code=8)["not_copied"])
     assert not is_public(new, "wages")
 
 
@@ -141,7 +143,7 @@ def test_a_block_is_not_lifted_from_a_policy_that_the_source_lacks(source, targe
     imported(source, target)
     store(new, "policy", policy())
     store(old, "publicAccessBlock", block("BlockPublicAcls"))
-    assert "would enable a public policy" in str(imported(source, target)["not_copied"])
+    assert "would enable a public policy" in str(imported(source, target, code=8)["not_copied"])
     assert not is_public(new, "wages")
 
 
@@ -167,7 +169,7 @@ EMPTY = Stored(b"", "d41d8cd98f00b204e9800998ecf8427e")
 @blocking
 def test_public_settings_are_copied_only_if_the_source_obeys_them(target, new, serves_anonymous):
     with source_with({"wages": EMPTY}, serves_anonymous=serves_anonymous, policy=policy(), acl=PUBLIC_ACL) as source:
-        imported(source, target)
+        imported(source, target, code=0 if serves_anonymous else 8)
     assert (is_public(new, "wages"), ALL_USERS in read(new, "acl")) == (serves_anonymous, serves_anonymous)
 
 
@@ -187,7 +189,7 @@ def test_a_public_acl_is_not_copied_without_the_policy_that_limits_it(target, ne
     denial = {"Effect": "Deny", "NotPrincipal": {"AWS": "arn:aws:iam::123456789012:user/gone"}}
     limiting = policy("", denial | {"Action": "s3:ListBucket", "Resource": "arn:aws:s3:::box"})
     with source_with({}, serves_anonymous=True, policy=limiting, acl=PUBLIC_ACL) as source:
-        imported(source, target)
+        imported(source, target, code=8)
     assert (read(new, "policy"), ALL_USERS in read(new, "acl")) == ("", False)
 
 
@@ -202,9 +204,15 @@ def test_a_bucket_that_the_source_has_created_again_deletes_and_replaces_nothing
     for key in ("index", "photo"):
         put(old, "box", key, b"original")
     follow()
-    for path in ("/box/index", "/box/photo", "/box"):  # as if the source had started without its drives
-        old.call("DELETE", path).body()
-    create(old)
+    dates = dict(list_buckets_with_dates(old))
+
+    def create_again():
+        for path in ("/box/index", "/box/photo", "/box"):  # as if the source had started without its drives
+            old.call("DELETE", path).body()
+        create(old)
+        return dict(list_buckets_with_dates(old)) != dates  # a creation date has whole seconds
+
+    block_until(create_again)
     for key in ("index", "log"):
         put(old, "box", key, b"new")
     assert "created again" in follow().settings[0]
@@ -241,7 +249,7 @@ def test_changed_lifecycle_rules_do_not_begin_to_delete_the_objects_of_clients(s
     put(new, "box", "ours", b"1")
     store(old, "lifecycle", rules(("tmp/", days(60)), ("", days(1))))
     for _ in range(2):
-        [line] = imported(source, target)["not_copied"]
+        [line] = imported(source, target, code=8)["not_copied"]
         assert "the rules 'all' could delete objects that were not imported" in line
         assert (read(new, "lifecycle").count("<Rule>"), days(60) in read(new, "lifecycle")) == (1, True)
 

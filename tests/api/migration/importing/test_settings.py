@@ -21,14 +21,14 @@ class Stores:
 
     source: S3Client
     here: S3Client
-    imported: Callable[[], dict[str, str]]
+    imported: Callable[..., dict[str, str]]
 
 
 @pytest.fixture
 async def stores(source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client) -> Stores:
-    def imported() -> dict[str, str]:
+    def imported(code: int = 0) -> dict[str, str]:
         done = run(source, target, "box", "--json")
-        assert done.exit_code == 0, (done.output, done.exception)
+        assert done.exit_code == code, (done.output, done.exception)
         return dict(line.split(": ", 2)[1:] for line in json.loads(done.stdout)["not_copied"])
 
     for client in (old, new):
@@ -73,7 +73,7 @@ def test_settings_that_exist_here_stay_and_are_named(stores: Stores) -> None:
     set_all(stores.here, "mine")
     set_versioning(stores.source, "box", "Suspended")
     set_versioning(stores.here, "box", "Enabled")
-    assert set(stores.imported()) == {*ALL, "versioning"}
+    assert set(stores.imported(code=8)) == {*ALL, "versioning"}
     assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Enabled")
     set_all(stores.here, "theirs")
     assert set(stores.imported()) == {"versioning"}
@@ -109,7 +109,7 @@ def test_what_was_corrected_or_removed_here_is_not_reverted(stores: Stores) -> N
     set_acl(stores.here, "private")
     set_versioning(stores.here, "box", "Suspended")
     put(stores.source, "box", "x", b"1")
-    assert set(stores.imported()) == {*ALL, "its access control list", "versioning"}
+    assert set(stores.imported(code=8)) == {*ALL, "its access control list", "versioning"}
     assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Suspended")
     assert "AllUsers" not in read(stores.here, "acl")
     delete_all(stores.here)
@@ -126,7 +126,7 @@ def test_objects_from_elsewhere_do_not_become_public(stores: Stores) -> None:
     flag = b"<BlockPublicAcls>false</BlockPublicAcls>"
     block = b"<PublicAccessBlockConfiguration>%b</PublicAccessBlockConfiguration>" % flag
     stores.source.send_bytes("PUT", "/box", block, {"publicAccessBlock": ""}).body()
-    named = stores.imported()
+    named = stores.imported(code=8)
     assert set(named) == {"the policy", "its access control list", "the public access block"}
     assert all("such as 'secret'" in why for why in named.values())
     assert (read(stores.here, "policy"), "AllUsers" in read(stores.here, "acl")) == ("", False)

@@ -322,7 +322,10 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
     named = ["odd: ACL grants to individual users are not imported: FULL_CONTROL for bob"]
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         assert imported(source, here, "--plan")["buckets"][0]["not_supported"] == named
-        assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 object)"]
+        assert imported(source, here, exit_code=8)["not_copied"] == [
+            *named,
+            "access control lists of objects (1 object)",
+        ]
     with here.rest_client() as rest:
         assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()
 
