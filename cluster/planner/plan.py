@@ -16,6 +16,7 @@ The **protection** of a layout is the number of drives whose loss its objects su
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import replace
+from itertools import product
 from typing import Literal, NamedTuple
 
 from cluster.errors import Refused
@@ -47,9 +48,9 @@ _REWRITE_MARGIN = 1.1
 """The factor on the size of a rewritten bucket. The steward slows down until the replaced files are deleted, so it
 needs no space for a complete second version of the bucket."""
 
-type _Conversion = Literal["necessary", "weaker", "larger"]
-"""Which buckets get the new default: those that need more drives than there are, also those with less protection, or
-also those that take more space."""
+type _Conversion = Literal["necessary", "weaker", "larger", "wider"]
+"""Which buckets get the new default: those that need more drives than there are, also those with less protection, and
+with equal protection also those that take more space or need more drives."""
 
 
 class _Option(NamedTuple):
@@ -136,7 +137,10 @@ def plan_removal_of_drives(server: Server, folders: Collection[str]) -> Plan:
             "which needs more drives than would remain; lower `copies` or `coded` first",
         )
     conversions: tuple[_Conversion, ...] = ("weaker", "necessary", "larger")
-    plans = [replace(_plan_with_option(rest, one, which), before=server) for one in options for which in conversions]
+    candidates = [*product(options, conversions)]
+    # A narrower scheme can avoid a drive that other files have filled, even if it gains no space on empty drives.
+    candidates += [(one, "wider") for one in options]
+    plans = [replace(_plan_with_option(rest, one, which), before=server) for one, which in candidates]
     for plan in plans:
         if not _why_impossible(plan):
             return plan
@@ -345,6 +349,8 @@ def _plan_with_option(server: Server, option: _Option, which: _Conversion) -> Pl
     def is_replaced(scheme: Redundancy) -> bool:
         if scheme.width > len(option.folders) or (which != "necessary" and scheme.parity < default.parity):
             return True
+        if which == "wider":
+            return scheme.parity == default.parity and scheme.width > default.width
         is_comparable = which == "larger" and scheme.parity == default.parity
         return is_comparable and option.usable_bytes > _NOTICEABLE * usable_bytes_of_server(after, scheme)
 

@@ -14,6 +14,7 @@ from chaos.sim.machine.files import mount
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.local import unmounted
+from cluster.local.change_waits import ChangeWait
 from tests.driver import Site, wait
 from tests.driver.drives import assert_has, leave_upload, restart_with, schemes
 from tests.driver.site import hang
@@ -138,6 +139,21 @@ def test_a_cancelled_removal_restores_the_members_and_the_schemes(drives, scheme
     with site.stopped():
         site.servers[0].drives[0].erase()
     site.wait_ok()
+    assert_has(site, objects)
+
+
+def test_another_drive_is_removed_while_the_server_returns_from_a_cancelled_removal():
+    site, objects = start(4)
+    usual, reshape._advance_conversion_and_drain = reshape._advance_conversion_and_drain, lambda *_: ChangeWait("test")
+    wrong = site.servers[0].begin("disk", "remove", folders(site)[2])
+    cancel(site, change(site, "is taking out", "test"))
+    wrong.finish(1)
+    right = site.servers[0].begin("disk", "remove", folders(site)[3])
+    change(site, f"is taking out {folders(site)[3]}")
+    reshape._advance_conversion_and_drain = usual
+    right.finish()
+    site.wait_ok()
+    assert (node_counts(site), schemes(site, "files")) == ([3, 3], [3])
     assert_has(site, objects)
 
 

@@ -340,7 +340,8 @@ def _begin_folder_removal(config: Config, folder: ServerFolder, observer: Action
     def begin(layout: ServerLayout) -> ServerLayout:
         if layout.cancel or layout.leaving != before.leaving:
             raise Refused("CannotDrain", "another command is changing the server's drives; run this command again")
-        return _layout_without([folder], layout)
+        # This plan replaces the return from a cancelled change, whose scheme may need the drive.
+        return replace(_layout_without([folder], layout), is_reverting=False)
 
     change_layout(config, begin)
     wait_until_host_files_saved(Path(config.base))

@@ -209,6 +209,13 @@ def test_a_removal_counts_the_files_of_other_programs():
         plan_removal_of_drives(crowded, ["/d3"])
 
 
+def test_a_removal_takes_a_narrower_scheme_if_only_that_avoids_a_full_drive():
+    server = holding(started("270 100 300 100"), BucketUsage("files", Redundancy(2, 1), GIB))
+    assert str(plan_removal_of_drives(server, ["/d2"]).after.buckets[0].scheme) == "2+1"
+    crowded = replace(server, drives=(*server.drives[:3], replace(server.drives[3], free_bytes=0)))
+    assert str(plan_removal_of_drives(crowded, ["/d2"]).after.buckets[0].scheme) == "2"
+
+
 def test_folders_on_one_drive_promise_no_protection():
     folders = [replace(one, file_system="fs", device="sda") for one in drives("80 80 80 80")]
     server = grown(plan_first_start(folders[:1], Choices()).after, folders[1:]).after
