@@ -28,6 +28,9 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.slices import BlockingReasons
 
+SHARED_PARTS_LEVEL = 7
+"""The feature level from which a conversion lowers the copies of parts that versions in several buckets share."""
+
 
 class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
     """The format in which a version or an upload should be stored. `encrypt` means that it is unencrypted and must be

@@ -211,7 +211,7 @@ def set_redundancy_scheme(counters: Counters, bucket: Bucket, command: SetScheme
     reason = _invalid_scheme_reason(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
-    if bucket.scheme == command.scheme:
+    if (bucket.scheme == command.scheme) != command.restarts:
         return Done(counters.revision(bucket.space))
     if bucket.lock is not None and command.scheme.disks == 1:
         return refused(

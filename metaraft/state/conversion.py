@@ -11,7 +11,7 @@ Rules:
   with their upload, or when the upload is completed.
 * Preserved versions are converted like all others, so they are as durable as current versions.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
-  replicas, until only one bucket has the parts and that bucket is converted.
+  replicas. From `SHARED_PARTS_LEVEL` on, a version that should have fewer is rewritten, and so gets its own parts.
 * Only the number of replicas changes here. A version needs new files if it needs new chunks, or has a part that is or
   should be erasure-coded. Such a version is queued for `metaraft.state.rewrites`. An upload is queued once it is
   completed.
@@ -36,7 +36,7 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.results import ChunksConverted, Result
-from metaraft.protocol.rewrites import QueuedRewrite, StorageGoal, target_storage_format
+from metaraft.protocol.rewrites import SHARED_PARTS_LEVEL, QueuedRewrite, StorageGoal, target_storage_format
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
 from metaraft.rows.rewrites import find_rewrite_queue_entry
@@ -216,7 +216,10 @@ class _SchemeConversionBatch:
             head = decode_part_head(row)
             self._needs_rewrite |= goal.needs_rewrite(head)
             scheme = goal.scheme_reachable_without_rewrite(head)
-            if scheme is None or (shared and head.scheme.disks > scheme.disks):
+            if scheme is None:
+                continue
+            if shared and head.scheme.disks > scheme.disks:
+                self._needs_rewrite |= head.size > 0 and self._counters.state.level >= SHARED_PARTS_LEVEL
                 continue
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
             assert refs is not None, "a part has a row of references, though it may be empty"

@@ -239,9 +239,11 @@ def test_a_cancelled_replacement_releases_the_drive(then):
     assert_has(site, objects)
 
 
-@pytest.mark.parametrize("drives", [3, 4])
-def test_a_removal_moves_the_versions_of_snapshots_and_moves_or_names_shared_parts(drives):
+@pytest.mark.parametrize(("drives", "copies"), [(3, None), (3, 2), (4, None)])
+def test_a_removal_moves_the_versions_of_snapshots_and_shared_parts(drives, copies):
     site, objects = start(drives)
+    if copies:  # the removal does not change this bucket, whose parts get a third replica for the other bucket
+        site.run("bucket", "set", "files", f"--copies={copies}")
     upload, etag = leave_upload(site)
     parts = (
         f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
@@ -253,11 +255,9 @@ def test_a_removal_moves_the_versions_of_snapshots_and_moves_or_names_shared_par
     site.put("old", 2 * MIB, "past")
     site.run("bucket", "snapshot", "past", "before")
     site.http.s3("DELETE", "/past/old")
-    removal = site.servers[0].begin("disk", "remove", folders(site)[1], "--yes")
-    if drives == 3:
-        removal.wait_for("objects that need more than 2 drives .*: 'files/film', 'copies/film'")
-        for bucket in ("files", "copies"):
-            site.http.s3("PUT", f"/{bucket}/film", site.http.s3("GET", f"/{bucket}/film").body)
-    removal.finish()
+    objects["film"] = site.http.s3("GET", "/files/film").body
+    wait(lambda: site.run("stat", "--chunks", "files/film").count("intact") > 3)
+    site.run("disk", "remove", folders(site)[1], "--yes")
     site.wait_ok()
-    assert_has(site, objects | {"film": site.http.s3("GET", "/copies/film").body})
+    assert_has(site, objects)
+    assert site.http.s3("GET", "/copies/film").body == objects["film"]

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 
 from api.core.data.chunk_rows import ChunkKey
+from api.core.data.coding.bucket_schemes import buckets_by_scheme
 from api.core.operations.values import format_upload_id
 from api.operator.admin.action import Admin
 from api.operator.admin.check.trace import find_referencing_objects
@@ -10,10 +11,12 @@ from api.runtime.workers.throttle import throttled
 from cluster.errors import suppress_refused
 from cluster.local.change_waits import ChangeWait
 from cluster.text import plural
+from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.chunks import ChunkReferences, ListChunks
 from metaraft.protocol.queries.rewrites import ListRewrites
 from metaraft.protocol.queries.uploads import ListParts, ListStaleUploads
+from metaraft.protocol.rewrites import SHARED_PARTS_LEVEL
 
 NAMES_MAX = 3
 
@@ -42,7 +45,11 @@ async def find_conversion_wait(admin: Admin, buckets: Collection[str]) -> Change
 
 async def find_drain_wait(admin: Admin, disk_ids: tuple[bytes, ...], chunks: int, drives: int) -> ChangeWait:
     """Return what the drain of some disks is waiting for. They have `chunks` left, and `drives` drives remain. Call
-    this after the buckets are converted."""
+    this after the buckets are converted.
+
+    Parts that objects in several buckets have shared may have more copies than their bucket. If these keep a disk from
+    draining, their buckets are converted again.
+    """
     if wait := await find_upload_wait(admin, drives):
         return wait
     stuck: set[ChunkKey] = set()
@@ -50,18 +57,36 @@ async def find_drain_wait(admin: Admin, disk_ids: tuple[bytes, ...], chunks: int
         if page.chunks:
             stuck = {one.row_id for one in page.chunks if one.scheme.disks > drives and not one.scheme.pool}
             break
-    # The parts that objects in several buckets share keep their highest number of copies.
-    names: list[str] = []
+    names, buckets = list[str](), set[str]()
 
     def record_object(one: ChunkReferences, _: object) -> None:
+        buckets.add(one.bucket)
         if len(names) <= NAMES_MAX:
             names.append(f"{one.bucket}/{one.key}")
 
     await find_referencing_objects(admin.meta, stuck, record_object)
     if not names:
         return ChangeWait(f"{plural(chunks, 'chunk')} to move to the other drives")
+    # The objects of a storage class keep its scheme, so no conversion helps them.
+    space = await admin.read_space()
+    of_classes = {one.storage_class.scheme for one in space.classes.values()}
+    is_convertible = space.level >= SHARED_PARTS_LEVEL and any(scheme not in of_classes for scheme, _ in stuck)
+    if is_convertible and await _convert_again(admin, buckets, drives):
+        return await find_conversion_wait(admin, buckets) or ChangeWait("the objects to be converted")
     text = f"objects that need more than {plural(drives, 'drive')} to be uploaded again or deleted"
     return ChangeWait(f"{text}: {_join_object_names(names)}", needs_operator=True)
+
+
+async def _convert_again(admin: Admin, buckets: Collection[str], drives: int) -> bool:
+    """Restart the conversion of those `buckets` whose scheme fits the drives. Return whether any is being converted."""
+    by_scheme, queued = await buckets_by_scheme(admin.meta), (await admin.meta.read(ListRewrites())).buckets
+    fitting = {
+        name: one for one, names in by_scheme.items() if one.disks <= drives for name in names if name in buckets
+    }
+    for name in sorted(fitting.keys() - queued.keys()):
+        with suppress_refused("NoSuchBucket"):
+            await admin.meta.commit(SetScheme(name, fitting[name], restarts=True))
+    return bool(fitting)
 
 
 async def find_upload_wait(admin: Admin, drives: int) -> ChangeWait | None:

@@ -60,15 +60,18 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
     """Change the redundancy scheme (replicas or erasure coding) for a bucket's new chunks. `ConvertChunks` later
-    converts the existing chunks.
+    converts the existing chunks. With `restarts`, the command only repeats that conversion, and only if the bucket
+    has this scheme.
 
     Refused: NoSuchBucket, InvalidScheme; InvalidBucketState for lowering a bucket with object lock to one copy.
     """
 
     bucket: str
     scheme: Scheme
+    restarts: bool = False
 
     level_min, heavy, grows = 2, False, False
+    added: ClassVar = {"restarts": 7}
 
 
 class SetBucketEncryption(Command[Done], frozen=True, tag="set_bucket_encryption"):

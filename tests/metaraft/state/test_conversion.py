@@ -6,11 +6,12 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
 from metaraft.protocol.commands.chunks import ConvertChunks, MarkGarbage
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
-from metaraft.protocol.commands.steward import AcquireLease, RecordUnderReplicated
+from metaraft.protocol.commands.steward import AcquireLease, RaiseLevel, RecordUnderReplicated
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Replicated, Scheme, UnderReplicated
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
+from metaraft.protocol.queries.rewrites import ListRewrites
 from metaraft.protocol.results import BucketDone, ChunksConverted, LeaseGranted, PartDone
 from metaraft.rows.schema import Kind, scheme_bytes, upload_assembly_key
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
@@ -224,6 +225,22 @@ def test_parts_shared_by_two_buckets_keep_the_scheme_with_more_replicas() -> Non
     convert(metadata)
     assert scheme_of(metadata, "k") == {TWO}
     recount(metadata)
+
+
+@pytest.mark.parametrize(("level", "queued"), [(6, set()), (7, {"b"})])
+def test_a_version_whose_shared_parts_have_too_many_replicas_is_rewritten_from_level_7(level, queued):
+    metadata = with_bucket(Metadata(level=level), disks=3)
+    metadata.do(CreateBucket("c", "o", COPIES))
+    assembled(metadata, "k", {1: ["x"]})
+    made(metadata, CopyObject("b", "k", "c", "k"))
+    set_copies(metadata, 2)
+    convert(metadata)
+    assert metadata.ask(ListRewrites()).buckets.keys() == queued
+    metadata.do(RaiseLevel(7))
+    for bucket in "bc":  # the bucket c has another scheme, and keeps it
+        metadata.do(SetScheme(bucket, TWO, restarts=True))
+    convert(metadata)
+    assert metadata.ask(ListRewrites()).buckets.keys() == {"b"}
 
 
 def test_parts_shared_within_one_bucket_are_converted() -> None:
