@@ -587,6 +587,12 @@ REPLICA_SCAN_LEVEL = 6
 """The feature level from which the duration of a replica scan is stored, and a replica scan can be limited to some
 disks."""
 
+OUTAGES_LEVEL = 7
+"""The feature level from which a replica scan finds out whether the chunks can do without the disks that are down."""
+
+type Outages = tuple[tuple[bytes, int], ...]
+"""The id and the `down_since_ms` of disks that are down. The time distinguishes an outage from the next one."""
+
 
 class RepairScan(msgspec.Struct, frozen=True, array_like=True):
     """The parameters of one pass of the stewards over the chunk rows, in one `step` of a repair.
@@ -599,6 +605,7 @@ class RepairScan(msgspec.Struct, frozen=True, array_like=True):
     * `failures` counts the disks that were absent or removed when the scan started.
     * `disks` limits a replica scan to the files on these disks. Such a scan only determines whether any file is
       missing.
+    * `outages` has the disks that were down when a replica scan started.
     """
 
     step: Literal["counting", "restoring", "moving"]
@@ -609,8 +616,9 @@ class RepairScan(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     failures: int = 0
     disks: tuple[bytes, ...] = ()
+    outages: Outages = ()
 
-    added: ClassVar = {"disks": REPLICA_SCAN_LEVEL}
+    added: ClassVar = {"disks": REPLICA_SCAN_LEVEL, "outages": OUTAGES_LEVEL}
 
 
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -632,6 +640,7 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `scan` is the work that all stewards must do in their slices.
     * `unanswered` lists the running daemons that did not respond in time, and so left the last replica scan incomplete.
     * `count_ms` is the duration of the last uninterrupted replica scan of all chunks.
+    * `tolerated` has the outages during the last replica scan, if no chunk was fragile even without those disks.
 
     A replica scan of only some disks leaves the step `done` and `changed_ms` unchanged.
     """
@@ -654,8 +663,16 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     scan: RepairScan | None = None
     unanswered: tuple[str, ...] = ()
     count_ms: int = 0
+    tolerated: Outages = ()
 
-    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4, "count_ms": REPLICA_SCAN_LEVEL}
+    added: ClassVar = {
+        "crowded": 3,
+        "fragile": 3,
+        "scan": 4,
+        "unanswered": 4,
+        "count_ms": REPLICA_SCAN_LEVEL,
+        "tolerated": OUTAGES_LEVEL,
+    }
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

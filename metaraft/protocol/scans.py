@@ -1,9 +1,11 @@
 """The progress and the results that the stewards store during a repair scan of the chunks
 (`metaraft.protocol.model.RepairScan`). Does no I/O."""
 
+from typing import ClassVar
+
 import msgspec
 
-from metaraft.protocol.model import Scheme
+from metaraft.protocol.model import OUTAGES_LEVEL, Scheme
 
 
 class ScanTally(msgspec.Struct, array_like=True):
@@ -15,6 +17,7 @@ class ScanTally(msgspec.Struct, array_like=True):
     * `missing` and `missing_bytes` count the files to create for under-replicated chunks. `moving` and `moving_bytes`
       count the files that belong on another disk, and `surplus` the files to drop.
     * `unanswered` has the disks whose daemons did not report which files they have.
+    * `tolerant` counts the chunks that are not fragile even without the disks in the scan's `outages`, if it has any.
     * The other fields are as in `RepairProgress`.
     """
 
@@ -34,6 +37,9 @@ class ScanTally(msgspec.Struct, array_like=True):
     fragile: int = 0
     garbage_bytes: int = 0
     draining: dict[bytes, int] = {}
+    tolerant: int = 0
+
+    added: ClassVar = {"tolerant": OUTAGES_LEVEL}
 
     @property
     def under_replicated(self) -> int:

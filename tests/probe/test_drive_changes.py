@@ -256,7 +256,7 @@ def test_a_removal_moves_the_versions_of_snapshots_and_shared_parts(drives, copi
     site.run("bucket", "snapshot", "past", "before")
     site.http.s3("DELETE", "/past/old")
     objects["film"] = site.http.s3("GET", "/files/film").body
-    wait(lambda: site.run("stat", "--chunks", "files/film").count("intact") > 3)
+    wait(lambda: site.run("stat", "--chunks", "files/film", code=(0, 8)).count("intact") > 3)
     site.run("disk", "remove", folders(site)[1], "--yes")
     site.wait_ok()
     assert_has(site, objects)

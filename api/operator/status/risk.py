@@ -7,7 +7,8 @@ One such row can prove a low margin, but a high margin needs a proof for the row
 * If no chunk is under-replicated or misplaced, each chunk has the full redundancy of its scheme, less what is on the
   failed disks.
 * If the last replica scan found that each chunk survives the loss of a zone, that also holds for all later chunks,
-  because a write is acknowledged only then.
+  because a write is acknowledged only then. A scan also proves that without the disks that were down at its start, for
+  as long as they stay down.
 
 If neither proof suffices, the answer is None, which means "not known yet".
 """
@@ -20,7 +21,7 @@ from api.core.data.layout import HardwareLayout
 from api.operator.status.codings import read_redundancy_schemes_in_use
 from api.operator.status.report import StatusInputs
 from api.operator.status.rewrites import read_rewrites
-from api.steward.repair.replica_plan import DiskSet
+from api.steward.repair.replica_plan import DiskSet, current_outages
 from chunkd.protocol.chunk_format import HASH_BYTES
 from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, parse_scheme, scheme_for_part
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
@@ -97,13 +98,15 @@ def assess_data_risk(
     is_durable = not is_fragile and (recorded is None or (recorded.chunks is not None and not recorded.grown))
     is_scan_current = repair is not None and repair.disks == disks.identity and repair.chunks > 0
     failed_since_scan = failed - disks.absent if is_scan_current else failed
+    tolerated = dict({*repair.tolerated} & {*current_outages(space)}) if repair else {}
 
     def proven_margin(scheme: Scheme) -> int:
         margins = [-1]
         if is_intact:
             margins.append(_margin_of_complete_chunks(zones, scheme, failed))
         if is_durable and scheme.disks > 1:
-            margins.append(1 - len({*map(zones.failure_domain, failed_since_scan)}))
+            unscanned = failed_since_scan, failed - tolerated.keys()
+            margins += [1 - len({*map(zones.failure_domain, some)}) for some in unscanned]
         return max(margins)
 
     proven = min(map(proven_margin, first.unread), default=1) if is_damage_listed else -1

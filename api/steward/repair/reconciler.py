@@ -47,7 +47,7 @@ from api.steward.repair.located import LocatedChunk
 from api.steward.repair.lost_objects import LostObjectSearch
 from api.steward.repair.progress import RepairProgressTracker
 from api.steward.repair.repair import Repair
-from api.steward.repair.replica_plan import DiskSet
+from api.steward.repair.replica_plan import DiskSet, current_outages
 from api.steward.repair.replicas import OnSurplus, ReplicaManager, RestoreResult
 from api.steward.repair.scan_totals import add_plan_to_scan_counts
 from api.steward.repair.scan_triggers import ReplicaScanTriggers
@@ -62,7 +62,7 @@ from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import RecordUnderReplicated
-from metaraft.protocol.model import REPLICA_SCAN_LEVEL, RepairProgress, RepairScan, SpaceInfo
+from metaraft.protocol.model import REPLICA_SCAN_LEVEL, Outages, RepairProgress, RepairScan, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.scans import ScanTally
 from metaraft.protocol.slices import Share
@@ -104,6 +104,7 @@ class _RepairAttempt:
     attempts_without_progress: int = 0
     was_under_replicated: bool = False
     has_failed: bool = False
+    outages: Outages = ()
 
 
 class Reconciler:
@@ -240,6 +241,7 @@ class Reconciler:
                 is_repaired
                 or last.scan is not None
                 or identity != tried.disks
+                or not {*tried.outages}.issuperset(current_outages(space))
                 or trio.current_time() >= tried.at + pause_s
             )
         if triggered and is_done and not (due or self._check_soon) and self._may_scan_only_returned_disks(space, last):
@@ -250,6 +252,7 @@ class Reconciler:
                 0 if triggered or identity != tried.disks else tried.attempts_without_progress + 1
             )
             tried.disks, tried.at, tried.has_failed = identity, trio.current_time(), True
+            tried.outages = current_outages(space)
             if await self.repair_all(epoch):
                 tried.attempts_without_progress = 0
             tried.at, tried.has_failed = trio.current_time(), bool(self._unanswered)
@@ -521,12 +524,16 @@ class Reconciler:
         self._triggers.record_daemon_states(self._nodes.status())
         if not scan.number:  # a resumed replica scan does not cover the disk events since it first started
             self._triggers.record_scan_started()
+            scan = replace(scan, outages=current_outages(space))
+        if self._progress.now.tolerated and space.under_replicated and space.under_replicated.chunks is None:
+            await self._progress.save(tolerated=())  # that result may have relied on a disk that was removed since
         try:
             found = await self._progress.scan(scan, disks)
         finally:
             self._triggers.record_scan_duration(
                 trio.current_time(), trio.current_time() - began, self._progress.now.checked
             )
+        self._progress.change(tolerated=scan.outages if found.tolerant == found.chunks else ())
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
         if found.under_replicated and _scan_lists_all_under_replicated(found):

@@ -21,7 +21,7 @@ import msgspec
 
 from api.core.data.space import is_disk_down_too_long
 from cluster.placement import Placement
-from metaraft.protocol.model import Disk
+from metaraft.protocol.model import OUTAGES_LEVEL, Disk, Outages, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
@@ -186,3 +186,9 @@ def _replicas_to_keep(chunk: ListedChunk, holders: list[bytes], zones: Zones) ->
     first, others = tuple(holders[: chunk.scheme.disks]), holders[chunk.scheme.disks :]
     choices = (first, *((*first, other) for other in others))
     return next((kept for kept in choices if zones.is_durable(chunk.scheme, kept)), None)
+
+
+def current_outages(space: SpaceInfo) -> Outages:
+    """Return the disks that the metadata records as down, or nothing below the feature level that can store them."""
+    down = ((disk.disk_id, disk.down_since_ms) for disk in space.disks if disk.down_since_ms is not None)
+    return tuple(sorted(down)) if space.level >= OUTAGES_LEVEL else ()

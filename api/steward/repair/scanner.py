@@ -126,7 +126,7 @@ class Scanner:
         ended.set()
 
     async def _count_repair_work_in_slice(self, part: SliceScan) -> None:
-        disks, tally = self._disks, part.tally
+        disks, tally, down = self._disks, part.tally, dict(self._scan.outages).keys()
         while part.cursor is not None:
             page = await self._read_page(self._query, part, part.cursor)
             located, plans = await self._locate_chunks_and_plan_repair(page, part)
@@ -135,6 +135,8 @@ class Scanner:
                 tally.fragile += one.is_vulnerable_to_zone_loss(disks.zones, disks.absent)
                 for disk_id in sorted(disks.draining.intersection(one.chunk.holders)):
                     tally.draining[disk_id] = tally.draining.get(disk_id, 0) + 1
+            if down:
+                tally.tolerant += sum(not one.is_vulnerable_to_zone_loss(disks.zones, down) for one in located)
             assumed = (file.there - file.confirmed for one in located for file in one.files)
             tally.unanswered = sorted({*tally.unanswered}.union(*assumed))
             tally.garbage_bytes += page.garbage_bytes

@@ -350,6 +350,9 @@ FIELDS_OF_6 = {
 
 FIELDS_OF_7 = {
     "SetScheme": ["restarts"],
+    "RepairScan": ["outages"],
+    "RepairProgress": ["tolerated"],
+    "ScanTally": ["tolerant"],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}

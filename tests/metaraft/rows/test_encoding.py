@@ -120,7 +120,7 @@ def without_pools(value: Any) -> Any:
             return [*map(without_pools, astuple(value))]
         case ScanTally():
             names = {spare: [[*map(without_pools, one)] for one in some] for spare, some in value.names.items()}
-            return msgspec.structs.replace(value, names=names)
+            return released_fields(msgspec.structs.replace(value, names=names))
         case GarbageMarked():
             return msgspec.structs.replace(value, chunks=[*map(without_pools, value.chunks)])
     return value

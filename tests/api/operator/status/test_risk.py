@@ -9,6 +9,8 @@ import pytest
 
 from api.host.folders import folder as host_folder
 from api.operator.status import risk
+from api.steward.repair import scanner
+from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import Repair
 from chunkd.store.store import Store
 from cluster.disk import Disk
@@ -17,6 +19,8 @@ from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
 from tests.driver import Site, wait
+from tests.driver.drives import restart_with
+from tests.driver.site import hang
 
 
 def large_server(drives=4, **options):
@@ -78,14 +82,38 @@ def test_a_scheme_behind_many_small_objects_is_at_risk_and_keeps_its_second_driv
 
 @pytest.mark.simulated
 def test_one_lost_drive_puts_no_data_at_risk_and_a_scan_proves_that_again_after_writes():
-    site, drives = large_server(drives=3, timings={"absent_after_s": 60})
+    scanner.SAMPLED_MAX = 5
+    site, drives = large_server(drives=3)
     assert site.status()["at_risk"] is False
     unplug(site, drives[2])
     shows(site, "no data is at risk")
+    answers = []
+    for number in range(60):
+        site.put(number, 5000)
+        time.sleep(1)
+        answers.append(site.status()["at_risk"])
+    assert {*answers[30:]} == {False}
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("copies", [2, 3])
+def test_a_scan_proves_nothing_about_a_chunk_that_needs_the_lost_drive_or_about_the_next_outage(copies):
+    site, drives = large_server(drives=3)
+    site.run("bucket", "add", "other", f"--copies={copies}")
+    for number in range(10):
+        site.put(number, 5000, bucket="other")
+    risk.read_first_chunks.__code__ = risk.read_schemes_without_chunks.__code__  # no row that is read shows a fault
+    unplug(site, drives[2])
     site.put("later")
-    assert shows(site, "it is not known yet whether data is at risk")["at_risk"] is None
+    time.sleep(30)
+    assert site.status()["at_risk"] is (None if copies == 2 else False)
+
+    Reconciler.repair_all = hang
+    restart_with(site, drives)
     time.sleep(60)
-    shows(site, "no data is at risk")
+    unplug(site, drives[2])
+    time.sleep(30)
+    assert shows(site, "it is not known yet whether data is at risk")["at_risk"] is None
 
 
 @pytest.mark.simulated
