@@ -38,6 +38,7 @@ class Finding(msgspec.Struct, frozen=True):
       changes.
     * `details` lists the consequences of that cause, which are then not reported as separate findings.
     * `waits_for` lists what a change of a server's drives is waiting for, and `cancel_command` cancels that change.
+      `change` is its name for `POST /disks/cancel`.
     """
 
     severity: Severity
@@ -54,6 +55,7 @@ class Finding(msgspec.Struct, frozen=True):
     details: tuple[str, ...] = ()
     waits_for: tuple[str, ...] = ()
     cancel_command: str = ""
+    change: str = ""
 
     @property
     def is_problem(self) -> bool:

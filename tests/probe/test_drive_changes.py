@@ -157,6 +157,34 @@ def test_another_drive_is_removed_while_the_server_returns_from_a_cancelled_remo
     assert_has(site, objects)
 
 
+@pytest.mark.parametrize("kind", ["add", "remove", "replace"])
+def test_the_operator_api_cancels_only_the_change_that_it_names(kind):
+    def request(name):
+        return site.servers[0].client(operator=True)("POST", "/disks/cancel", json.dumps({"change": name}).encode())
+
+    site, objects = start(4)
+    usual, reshape._advance_conversion_and_drain = reshape._advance_conversion_and_drain, lambda *_: ChangeWait("test")
+    if kind == "add":
+        restart_with(site, [*site.servers[0].drives, site.new_drive("e")])
+    elif kind == "remove":
+        site.servers[0].begin("disk", "remove", folders(site)[3])
+    else:
+        Repair._run_tasks = hang
+        with site.stopped():
+            site.servers[0].drives[3].erase()
+    name = change(site, "", "the data to be rebuilt" if kind == "replace" else "test")["change"]
+    for other in ("", "layout", f"remove {folders(site)[2]}"):
+        assert ((refusal := request(other)).status, refusal.json["code"]) == (409, "CannotCancel")
+    assert request(name).json == {"change": name}
+    reshape._advance_conversion_and_drain = usual
+    if kind == "replace":
+        wait(lambda: "was cancelled" in str(site.status()["reasons"]))
+    else:
+        site.wait_ok()
+        assert (node_counts(site), schemes(site, "files")) == ([3, 4], ["2+2"])
+    assert_has(site, objects)
+
+
 def test_a_removal_names_the_full_drive_that_it_waits_for():
     site, objects = start(5)
     usual, reshape._adjust_member_count = reshape._adjust_member_count, lambda *given: time.sleep(10) or usual(*given)

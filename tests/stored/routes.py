@@ -237,6 +237,7 @@ _OPERATOR_API = [
     Step("POST /disks/chunk-1/set", 200, "weight 50", {"weight": 50, "plan": True}),
     Step("POST /disks/chunk-1/drain", 200, "CannotDrain", {"plan": True}),
     Step("POST /disks/chunk-1/remove", 200, "NotDrained", {"plan": True}),
+    Step("POST /disks/cancel", 400, "$.change", {"change": 7}),  # a cancellation needs a server with several drives
     Step("GET /hosts", 200, '"hosts":['),
     Step("GET /logs", 200, '"cursor"'),
     Step("GET /trace", 200, '"requests":['),

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import msgspec
 
+from api.host.admin.cancel import cancel_reported_change
 from api.host.admin.layout import adapt_to_replaced_drive, require_space_on_new_drive
 from api.host.admin.replace_disk import replace_disk
 from api.host.admin.replace_member import prepare_member, replace_member
 from api.host.admin.reshape import reshape_server
-from api.runtime.workers.tasks import PrepareMember, Reshape, Task
+from api.runtime.workers.tasks import CancelDriveChange, PrepareMember, Reshape, Task
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.supervisor import wait_until_host_files_saved
@@ -25,6 +26,8 @@ def main(folder: Path, task: Task) -> None:
             prepare_member(config, task.name, task.incarnation)
         elif isinstance(task, Reshape):
             reshape_server(config, [*map(Path, task.new)])
+        elif isinstance(task, CancelDriveChange):
+            cancel_reported_change(config, task.change)
         elif isinstance(config.node_named(task.name), MemberConfig):
             require_space_on_new_drive(config, task.name)
             replace_member(config, task.name)

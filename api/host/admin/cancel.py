@@ -9,11 +9,12 @@ from copy import replace
 from functools import partial
 from pathlib import Path
 
+from api.host.admin.layout import cancel_improvement
 from api.host.admin.reshape import added_folders, check_folder_removal, find_server_folder, wait_for_drive_change
 from api.host.background import wait_until
 from api.host.folders.folder import CANCELLED_FILE
 from api.host.session import run_with_admin
-from api.operator.admin.action import ActionObserver
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
 from api.operator.admin.disks.remove import plan_removal
 from api.operator.admin.schema import DiskRemoval
 from cluster.config import Config
@@ -27,6 +28,25 @@ from cluster.work_folder import FolderFinding, has_running_supervisor, read_fold
 
 RELEASE_TIMEOUT_S = 60.0
 """How long the supervisor may take to stop the processes on a drive."""
+
+
+def cancel_reported_change(config: Config, change: str) -> None:
+    """Cancel a change by its name in the status, such as `remove /mnt/d4`. Does not wait for data to move back.
+
+    Raises Refused (CannotCancel) if no such change is in progress, and the errors of that kind of cancellation.
+    """
+    words = change.split(" ", 1)
+    match words if _find_change(config, *words) else None:
+        case ["add"]:
+            _request_end_of_growth(config, SILENT_OBSERVER, plan=False)
+        case ["remove", folder]:
+            cancel_removal(config, Path(folder), SILENT_OBSERVER, plan=False)
+        case ["replace", folder]:
+            cancel_replacement(config, folder, SILENT_OBSERVER, plan=False)
+        case ["layout"]:
+            cancel_improvement(config, SILENT_OBSERVER)
+        case _:
+            raise Refused("CannotCancel", f"the change {change!r} is not in progress")
 
 
 def cancel_removal(config: Config, folder: Path, observer: ActionObserver, *, plan: bool) -> None:
@@ -61,6 +81,22 @@ def cancel_growth(config: Config, observer: ActionObserver, *, plan: bool) -> No
     Raises Refused: CannotCancel if the server is not growing, and the errors of `check_folder_removal`. Raises
     Unavailable (NotRunning) if the server is not running.
     """
+    drives = _request_end_of_growth(config, observer, plan=plan)
+    if plan:
+        observer.result_line("the server would release the new folders")
+        return
+    wait_for_drive_change(config, observer, lambda layout: not (layout.cancel or layout.leaving))
+    if len(server_folders(config.base)) > drives:
+        raise Refused("CannotCancel", "the new folders stay in the server, because their removal was cancelled")
+    observer.result_line(
+        "the growth is cancelled: unmount the new drives, and remove their folders from the command line. "
+        "They may contain the cluster's keys"
+    )
+
+
+def _request_end_of_growth(config: Config, observer: ActionObserver, *, plan: bool) -> int:
+    """Check that a growth can be cancelled, and request that unless `plan` is set. Returns the previous number of
+    drives."""
     _require_running_server(config)
     if _find_change(config, "add") is None:
         is_removing = bool(read_layout(config).leaving)
@@ -69,17 +105,9 @@ def cancel_growth(config: Config, observer: ActionObserver, *, plan: bool) -> No
     drives = read_layout(config).previous_drives
     if added := added_folders(config):
         check_folder_removal(config, added, observer, DiskRemoval())
-    if plan:
-        observer.result_line("the server would release the new folders")
-        return
-    _request_cancellation(config, "growth", lambda layout: layout.previous_drives == drives and not layout.leaving)
-    wait_for_drive_change(config, observer, lambda layout: not (layout.cancel or layout.leaving))
-    if len(server_folders(config.base)) > drives:
-        raise Refused("CannotCancel", "the new folders stay in the server, because their removal was cancelled")
-    observer.result_line(
-        "the growth is cancelled: unmount the new drives, and remove their folders from the command line. "
-        "They may contain the cluster's keys"
-    )
+    if not plan:
+        _request_cancellation(config, "growth", lambda layout: layout.previous_drives == drives and not layout.leaving)
+    return drives
 
 
 def cancel_replacement(config: Config, name: str, observer: ActionObserver, *, plan: bool) -> None:

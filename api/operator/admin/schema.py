@@ -90,6 +90,12 @@ class DiskOutcome(Plan, frozen=True):
     lines: tuple[str, ...]
 
 
+class DriveChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A change of a server's drives. `change` is the field of that name in a finding of the status."""
+
+    change: Annotated[str, msgspec.Meta(max_length=4200)]
+
+
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The options of `trilith check`.
 

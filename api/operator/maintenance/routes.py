@@ -27,6 +27,7 @@ from api.operator.admin.schema import (
     DiskRemoval,
     DiskRequest,
     DiskSetting,
+    DriveChange,
     Extracted,
     LatestCheck,
     LatestRestore,
@@ -38,6 +39,7 @@ from api.operator.request import NO_STORE
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
+from api.runtime.workers.tasks import CancelDriveChange, run_task_in_subprocess
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
 
@@ -128,8 +130,27 @@ def maintenance_blueprint(
         call.notes.action += "Plan" * body.plan
         return slow.respond(work)
 
+    _add_cancel_route(blueprint, admin, slow)
     _add_backup_routes(blueprint, admin, slow)
     return blueprint
+
+
+def _add_cancel_route(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner) -> None:
+    lock = trio.Lock()
+
+    @blueprint.post("/disks/cancel")
+    @described(action="trilith:ManageDisks", body=DriveChange, returns=(DriveChange, LateFailure))
+    async def cancel_drive_change() -> ResponseReturnValue:
+        """Cancel a change of a server's drives. The status then shows how the server reverses that change."""
+        call, body = begin_request("trilith:CancelDriveChange"), await read_body(DriveChange, admin.config.limits)
+
+        async def work() -> DriveChange:
+            async with lock:
+                await _reauthorize_request(admin, call)
+                await run_task_in_subprocess(admin.config, CancelDriveChange(body.change))
+            return body
+
+        return slow.respond(work)
 
 
 def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner) -> None:

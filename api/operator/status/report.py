@@ -271,7 +271,7 @@ class SectionReport:
         location = (host, folder or folders.get((host, node), base)) if has_location else ("", "")
         finding = Finding(severity, text, self._subject, *location, since, seen, command, passing or progress, progress)
         undo = f"{trilith_executable()} {shlex.join(_with_cluster_folder(cancel, base))}" if cancel else ""
-        finding = replace(finding, waits_for=waits_for, cancel_command=undo)
+        finding = replace(finding, waits_for=waits_for, cancel_command=undo, change=" ".join(cancel[1:-1]))
         self.classified.append(ClassifiedFinding(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:

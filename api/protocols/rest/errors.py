@@ -15,6 +15,7 @@ STATUS: dict[str, int] = {
     "BadDigest": 400,
     "BucketAlreadyExists": 409,
     "BucketNotEmpty": 409,
+    "CannotCancel": 409,
     "CannotDrain": 409,
     "CheckRunning": 409,
     "CodingNotCarried": 409,

@@ -1,4 +1,4 @@
-"""Runs maintenance tasks on this host's folders in a separate process, on behalf of a supervisor or a steward.
+"""Runs maintenance tasks on this host's folders in a separate process, on behalf of a long-running process.
 
 This keeps the task's modules and memory out of the calling process. `api.host.admin.__main__` executes the task.
 """
@@ -32,7 +32,13 @@ class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
     new: tuple[str, ...]
 
 
-type Task = ReplaceNode | PrepareMember | Reshape
+class CancelDriveChange(msgspec.Struct, frozen=True, tag="cancel_drive_change"):
+    """Cancel the change of a server's drives that a finding of the status calls `change`."""
+
+    change: str
+
+
+type Task = ReplaceNode | PrepareMember | Reshape | CancelDriveChange
 
 
 async def run_task_in_subprocess(config: Config, task: Task) -> None:

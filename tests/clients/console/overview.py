@@ -87,6 +87,13 @@ def lose_a_host(visitor: Visitor) -> None:
     visitor.see("Waiting for the objects to be rewritten")
     page.get_by_text("Cancel this change").click()
     visitor.see(growth["cancel_command"])
+    growth["change"] = "add"
+    page.reload()
+    page.get_by_role("button", name="Cancel this change").click()
+    visitor.see("the server releases all new folders")
+    page.get_by_role("button", name="Undo the change").click()
+    visitor.see("is not in progress")  # the real cluster responds, and it is not growing
+    page.keyboard.press("Escape")
     assert page.get_by_text("1 edge, 1 up").is_hidden()
     page.get_by_text("1 informational message").click()
     visitor.see("1 edge, 1 up")

@@ -114,7 +114,7 @@ export const Cluster = ({ session, status, check }) => html`
   <main>
     <header class="title"><h1>Cluster</h1></header>
     <${WhenLoaded} loaded=${status}>${(found) => html`
-      ${(status.error || found.state !== "ok") && html`<${HealthSummary} loaded=${status} />`}
+      ${(status.error || found.state !== "ok") && html`<${HealthSummary} loaded=${status} session=${session} />`}
       <${Disks} disks=${found.chunkds} mayChange=${hasPermission(session, "ManageDisks")} onChange=${status.reload} />
       ${hasPermission(session, "RunChecks") && html`<${Check} check=${check} />`}
       ${found.classes && html`<${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />`}

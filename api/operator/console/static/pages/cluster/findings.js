@@ -1,7 +1,9 @@
 // The health of the cluster and its findings: problems first, then progress and advice. Informational findings are
 // collapsed.
 
-import { html } from "../../vendor/preact.js";
+import { html, useState } from "../../vendor/preact.js";
+import { hasPermission, postLongRunning } from "../../parts/api.js";
+import { Confirm } from "../../parts/dialog.js";
 import { CopyButton, ServerMessage } from "../../parts/fields.js";
 import { duration, formatSize, fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
@@ -22,7 +24,22 @@ const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact"
 
 const Command = ({ text }) => html`<div class="snippet"><pre class="code" tabindex="0">${text}</pre><${CopyButton} quiet text=${text} /></div>`;
 
-function Finding({ finding }) {
+const CANCEL_RESULTS = {
+  add: "The data moves back, and the server releases all new folders.",
+  remove: "The drive stays in the server, and the buckets get their previous redundancy.",
+  replace: "The server releases the new drive, and waits for another one.",
+  layout: "The server returns to its previous layout.",
+};
+
+const CancelChange = ({ finding: { text, change }, onChange, onClose }) => html`
+  <${Confirm} title="Cancel this change" action="Undo the change" onClose=${onClose}
+    onSubmit=${() => postLongRunning("/operator/disks/cancel", { change }).finally(onChange)}>
+    <${ServerMessage} text=${text} /><br />${CANCEL_RESULTS[change.split(" ")[0]]}
+  <//>
+`;
+
+// Without `onCancel`, a change of the drives shows the command that cancels it instead of a button.
+function Finding({ finding, onCancel }) {
   const { text, host, folder, since, seen, command, cancel_command: cancel, waits_for: waits = [] } = finding;
   const consequences = [...(finding.details ?? []), ...waits.map((wait) => `Waiting for ${wait}`)];
   const start = isProblem(finding) && (since || seen) && `Since ${fullTime(since ?? seen)}${since ? "" : " or earlier"}`;
@@ -33,12 +50,14 @@ function Finding({ finding }) {
       ${consequences.length > 0 && html`<ul>${consequences.map((line) => html`<li><small>${line}</small></li>`)}</ul>`}
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
       ${command && html`<${Command} text=${command} />`}
-      ${cancel && html`<details><summary>Cancel this change</summary><${Command} text=${cancel} /></details>`}
+      ${finding.change && onCancel
+        ? html`<p><button class="secondary" onClick=${() => onCancel(finding)}>Cancel this change</button></p>`
+        : cancel && html`<details><summary>Cancel this change</summary><${Command} text=${cancel} /></details>`}
     </li>
   `;
 }
 
-const Findings = ({ list }) => list.length > 0 && html`<ul>${list.map((finding) => html`<${Finding} finding=${finding} />`)}</ul>`;
+const Findings = ({ list, onCancel }) => list.length > 0 && html`<ul>${list.map((finding) => html`<${Finding} finding=${finding} onCancel=${onCancel} />`)}</ul>`;
 
 export function Repair({ repair: { step, chunks, checked, made, left, left_bytes: bytes, seconds_left: seconds } }) {
   const copies = (number) => plural(number, "copy", "copies");
@@ -52,7 +71,9 @@ export function Repair({ repair: { step, chunks, checked, made, left, left_bytes
   `;
 }
 
-export function HealthSummary({ loaded: { data, error } }) {
+export function HealthSummary({ loaded: { data, error, reload }, session }) {
+  const [cancelled, setCancelled] = useState();
+  const onCancel = hasPermission(session, "ManageDisks") && setCancelled;
   const status = error ? { state: "unavailable", reasons: [error.message] } : data;
   const { state, repair } = status;
   const findings = findingsOf(status);
@@ -63,12 +84,13 @@ export function HealthSummary({ loaded: { data, error } }) {
   return html`
     <section class="state ${kind}">
       <h2><${Icon} name=${icon} /> ${state === "ok" && advice.length > 0 ? "The cluster works" : title}</h2>
-      <${Findings} list=${problems} />
+      <${Findings} list=${problems} onCancel=${onCancel} />
       ${problems.length > 0 && progress.length > 0 && html`<h3>In progress</h3>`}
-      <${Findings} list=${progress} />
+      <${Findings} list=${progress} onCancel=${onCancel} />
       ${repair && html`<${Repair} repair=${repair} />`}
       ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
       ${facts.length > 0 && html`<details><summary>${plural(facts.length, "informational message")}</summary><${Findings} list=${facts} /></details>`}
     </section>
+    ${cancelled && html`<${CancelChange} finding=${cancelled} onChange=${reload} onClose=${() => setCancelled()} />`}
   `;
 }

@@ -54,7 +54,7 @@ export function Overview({ status, session }) {
     <main>
       <header class="title"><h1>Overview</h1><a href=${routeUrl(["cluster"])}>The cluster in detail</a></header>
       <${WhenLoaded} loaded=${status}>${(found) => html`
-        <${HealthSummary} loaded=${status} />
+        <${HealthSummary} loaded=${status} session=${session} />
         ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} session=${session} />`}
         ${!status.error && found.growth && html`<${Growth} growth=${found.growth} />`}
         <h2 class="heading">Connect a client</h2>
