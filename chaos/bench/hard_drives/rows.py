@@ -167,15 +167,17 @@ async def _measure_stall_of_one_drive(rig: Rig) -> Cost:
     stock, stall_s = Stock("unread", MIB, 40), 20
     keys, errors = stock.keys(rig.setup), list[str]()
 
-    async def disturb(action: Action[str], keys: list[str]) -> None:
+    async def disturb(action: Action[str], keys: list[str], delay_s: float) -> None:
+        await trio.sleep(delay_s)
         errors.extend((await rig.repeat(action, keys, 1, stall_s, pause_s=0.5)).errors)
 
-    await fill(rig, stock)
+    with rig.without_delays():  # one client, because concurrent uploads bypass the page cache
+        errors += (await rig.repeat(partial(_put, rig, MIB), keys, 1, _FILL_S)).errors
     before = rig.work()
     rig.drives[-1].stall(stall_s)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(disturb, partial(_put, rig, MIB), [f"{key}.new" for key in keys])
-        nursery.start_soon(disturb, partial(_read, rig, "GET", MIB), keys)
+        nursery.start_soon(disturb, partial(_put, rig, MIB), [f"{key}.new" for key in keys], 0)
+        nursery.start_soon(disturb, partial(_read, rig, "GET", MIB), keys, 0.5)
         outcome = await rig.repeat(partial(_read, rig, "HEAD", MIB), keys * 5, 1, stall_s, pause_s=0.1)
     outcome.errors += errors
     return Cost(outcome, rig.work() - before)
