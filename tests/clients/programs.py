@@ -84,10 +84,10 @@ class Programs(ExitStack):
         )
         return output
 
-    def trilith(self, *words: str | Path) -> str:
+    def trilith(self, *words: str | Path, refused: str = "") -> str:
         """Run a command. It gets the settings of this Python, so that it can be a fork (`tests/forks.py`)."""
         own = {name: value for name, value in os.environ.items() if name.startswith(("PYTHON", "LANG", "LC_", "TZ"))}
-        return self(*TRILITH, *words, environ={"LANG": ""} | own)
+        return self(*TRILITH, *words, refused=refused, environ={"LANG": ""} | own)
 
     def start_scenario(self, python: Path, name: str, *arguments: str) -> subprocess.Popen[str]:
         """Start a scenario and return immediately."""

@@ -231,6 +231,7 @@ def test_what_minio_does_without_a_setting_is_carried_over_or_named(move):
     if move.other.name != "minio":
         pytest.skip("this is MinIO's behaviour")
     mc(move.other, "version", "enable", f"old/{move.bucket}", "--excluded-prefixes", "tmp/")
+    move.exit_code = 8
     found = move.run()
     assert ["'tmp/' from versioning" in line for line in found["not_copied"]] == [True]
     assert sum("leading slash" in line for line in found["differences"]) == 1

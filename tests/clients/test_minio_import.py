@@ -107,7 +107,7 @@ def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs
     trilith("lifecycle", "set", from_file, "rules.json", "--endpoint", access.endpoint)
     mc("ilm", "rule", "add", "--prefix", "all/", "--expire-days", "9", "--expire-all-object-versions", places[1])
     assert "ExpiredObjectAllVersions" in trilith("import", "s3", minio, "--endpoint", access.endpoint, "--plan")
-    trilith("import", "s3", minio, "--endpoint", access.endpoint)
+    trilith("import", "s3", minio, "--endpoint", access.endpoint, refused="ExpiredObjectAllVersions")
     assert rules(f"new/{own}") == rules(f"new/{from_file}") == rules(f"new/{imported}")[:-1] == expected
 
 

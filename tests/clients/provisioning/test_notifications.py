@@ -145,10 +145,12 @@ def test_an_import_copies_the_rules_of_minio_once_their_target_exists(programs, 
     mc("mb", f"old/{bucket}")
     mc("event", "add", f"old/{bucket}", "arn:minio:sqs::OLD:webhook")
     line = ("import", "s3", minio, "--endpoint", programs.store.access.endpoint, "--json")
-    reads, missing = sorted(json.loads(programs.trilith(*line))["not_copied"], key=lambda text: "'OLD'" in text)
+    reads, missing = sorted(
+        json.loads(programs.trilith(*line, refused="not_copied"))["not_copied"], key=lambda text: "'OLD'" in text
+    )
     assert "s3:ObjectAccessed:*" in reads
     assert "there is no target 'OLD'" in missing
     hook.add()
-    assert json.loads(programs.trilith(*line))["not_copied"] == [reads]
+    assert json.loads(programs.trilith(*line, refused="not_copied"))["not_copied"] == [reads]
     client(programs.store, "s3").put_object(Bucket=bucket, Key="key")
     hook.wait_for("ObjectCreated:Put")

@@ -76,9 +76,9 @@ def test_settings_that_exist_here_stay_and_are_named(stores: Stores) -> None:
     assert set(stores.imported(code=8)) == {*ALL, "versioning"}
     assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Enabled")
     set_all(stores.here, "theirs")
-    assert set(stores.imported()) == {"versioning"}
+    assert set(stores.imported(code=8)) == {"versioning"}
     delete_all(stores.source)
-    assert "public policy in this cluster is kept" in stores.imported()["the policy"]
+    assert "public policy in this cluster is kept" in stores.imported(code=8)["the policy"]
     assert count(stores.here, "theirs") == 3
 
 
@@ -113,7 +113,7 @@ def test_what_was_corrected_or_removed_here_is_not_reverted(stores: Stores) -> N
     assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Suspended")
     assert "AllUsers" not in read(stores.here, "acl")
     delete_all(stores.here)
-    assert set(stores.imported()) >= ALL
+    assert set(stores.imported(code=8)) >= ALL
     assert count(stores.here, "theirs") == 0
 
 
