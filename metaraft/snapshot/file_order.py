@@ -213,7 +213,6 @@ class _SortedRuns:
         self._file, self._source, self._convert = file, source, convert
         self._window_bytes = min(_WINDOW_BYTES_MAX, cacheable_database_bytes() // 2)
         self._waiting: list[tuple[bytes, int, int, int]] = []
-        self._waiting_bytes = 0
         self._bounds = [0]  # run n lies between the offsets n and n + 1
         self._decompress = zstandard.ZstdDecompressor().decompress
         self.is_full = False
@@ -222,12 +221,12 @@ class _SortedRuns:
     def add(self, key: bytes, leaf: int, offset: int, size: int) -> None:
         """Add a range that is in the page cache, and that follows the ranges that were added before."""
         self._waiting.append((key, leaf, offset, size))
-        self._waiting_bytes += max(size, 4 * KIB)
-        self.is_full = self._waiting_bytes >= self._window_bytes
+        # The pages between the ranges fill the page cache too. Empty ranges are limited by their number.
+        self.is_full = max(offset + size - self._waiting[0][2], len(self._waiting) * 4 * KIB) >= self._window_bytes
 
     def write_run(self) -> Iterator[None]:
         """Write the added ranges as one run, and yield after each step."""
-        waiting, self._waiting, self._waiting_bytes, self.is_full = self._waiting, [], 0, False
+        waiting, self._waiting, self.is_full = self._waiting, [], False
         if not waiting:
             return
         file, compress = self._file, zstandard.ZstdCompressor(1, write_checksum=True).compress

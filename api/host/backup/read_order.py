@@ -59,17 +59,17 @@ def packs_in_drive_order(
         chunks = waiting.pop(disk_id)
         positions = cluster.call(_query_positions, cluster.admin, disk_id, [one.files[0].chunk_id for one in chunks])
         if positions is None:
-            disks.discard(disk_id)
+            del disks[disk_id]
         for chunk, position in zip(chunks, positions or [(0, 0)] * len(chunks), strict=True):
             positioned[disk_id].add(_POSITIONED.pack(*position, chunk.chunk_id, chunk.size, bool(chunk.fragments)))
 
     def chunks_of_other_drives() -> Iterator[list[ListedChunk]]:
         for schemes in (find_chunk_rows(rows, chunk_id) for chunk_id in chunk_ids):
-            if not (holders := schemes[0].files[0].holders) or not disks.issuperset(holders):
+            if not (holders := schemes[0].files[0].holders) or not disks.keys() >= {*holders}:
                 yield schemes
                 continue
             # Always the same holder, because skipping over a record takes a hard drive as long as reading it.
-            waiting[disk_id := min(holders)].append(schemes[0])
+            waiting[disk_id := min(holders, key=disks.__getitem__)].append(schemes[0])
             if len(waiting[disk_id]) == _CHUNKS_PER_CALL:
                 locate_waiting_chunks(disk_id)
 
@@ -90,9 +90,11 @@ def _group_into_packs(disk_id: bytes, chunks: Iterable[list[ListedChunk]]) -> It
     return (PackToRead(disk_id, some) for some in group_into_packs(chunks, lambda schemes: schemes[0].size))
 
 
-async def _find_hard_drives(admin: Admin) -> set[bytes]:
-    disks = [node.disk_id for node in admin.nodes.responding_daemons()]
-    return {disk_id for disk_id in disks if await _query_positions(admin, disk_id, []) is not None}
+async def _find_hard_drives(admin: Admin) -> dict[bytes, int]:
+    """Return the disks on hard drives, each with its rank by the expected speed of a read."""
+    responding = [node.disk_id for node in admin.nodes.responding_daemons()]
+    disks = [disk_id for disk_id in responding if await _query_positions(admin, disk_id, []) is not None]
+    return {node.disk_id: rank for rank, node in enumerate(admin.nodes.candidate_daemons_for_read(disks))}
 
 
 async def _query_positions(admin: Admin, disk_id: bytes, ids: list[bytes]) -> Sequence[tuple[int, int]] | None:
