@@ -97,6 +97,14 @@ class Rig:
             self._server.close()
             self.group.kill_processes()
 
+    def stop_and_remount(self) -> None:
+        """Stop the server, and remount the drives, which empties all caches of their file systems."""
+        self.stop()
+        with self.without_delays():
+            for drive in self.drives:
+                drive.unmount()
+                drive.mount()
+
     @contextmanager
     def without_delays(self) -> Iterator[None]:
         """Let the drives work at full speed, to prepare a measurement. Cannot be nested."""

@@ -144,11 +144,7 @@ async def _measure_listings(rig: Rig) -> Cost:
 
 
 async def _measure_start(rig: Rig) -> Cost:
-    rig.stop()
-    with rig.without_delays():
-        for drive in rig.drives:
-            drive.unmount()
-            drive.mount()
+    rig.stop_and_remount()
     before = rig.work()
     took_s = await measure_duration_s(rig.start())
     return Cost(Outcome(1, took_s, took_s), rig.work() - before)

@@ -148,9 +148,8 @@ def _stored_bytes(folder: Path) -> int:
 async def _measure_takeover(stock: Stock, folder: Path, setup: Setup) -> UpkeepCost:
     async with running_rig(("minio",), folder, setup) as rig:
         await fill(rig, stock)
-        rig.stop()
+        rig.stop_and_remount()
         drive, rig.program = rig.drives[0], TRILITH
-        rig.evict_caches()
         before = rig.work()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_evict_caches_between_passes, rig)
@@ -158,8 +157,8 @@ async def _measure_takeover(stock: Stock, folder: Path, setup: Setup) -> UpkeepC
             nursery.cancel_scope.cancel()
         drive.sync()
         work = rig.work() - before
-        rig.stop()
-        copy = _measure_cold_command(rig, "cp", "-a", drive.folder / BUCKET, drive.folder / "copy")
+        rig.stop_and_remount()
+        copy = _measure_cold_command(rig, "cp", "-a", "--reflink=never", drive.folder / BUCKET, drive.folder / "copy")
     return UpkeepCost(work, stock.size * stock.count, "cp -a", copy.busy_s)
 
 
