@@ -44,6 +44,7 @@ from api.migration.minio.server.steps import (
 )
 from api.operator.minio.config.guards import (
     check_redundancy_meets_parity,
+    describe_unsupported_features,
     refuse_unsupported_protections,
     requested_parity,
 )
@@ -92,6 +93,11 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     environment = dict(os.environ)
     variables = MinioVariables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
     os.environ.update(variables.others)
+    for name in variables.names_with_comments:
+        print_message(
+            f"warning: the value of {name} seems to end with a `# comment`. As in MinIO, that text is part of the "
+            "value; if it is a comment, move it to a separate line"
+        )
     yaml = _load_server_file(arguments.file, variables)
     given = expand_folder_arguments(yaml.folders or _folder_arguments(arguments.words, variables))
     spec = _host_spec_with_addresses(
@@ -109,6 +115,11 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
     for_takeover = _resolve_secret_variables(variables, key) if needs_minio_takeover(given, paths) else None
     refuse_unsupported_protections(variables)
+    unsupported = describe_unsupported_features(variables.variables_with_plain_secrets({}))
+    if unsupported and for_takeover is None and not any_folder_has_cluster([*map(str, given)]):
+        raise Refused("BadConfig", "\n".join(f"{one}. Remove the variable to run without it" for one in unsupported))
+    for line in unsupported:
+        print_message(f"warning: {line}")
     choices = Choices(str(spec.copies or ""), parity, find_metadata_folder(arguments.metadata_drive, paths))
     switch_to_folder_owner(paths)
     if arguments.plan:

@@ -3,7 +3,7 @@
 * A change is in effect on this host when the call returns. It reaches other hosts as `trilith settings set` does.
 * A change affects only the settings and targets of its subsystem.
 * An environment variable set at startup overrides a stored key, as in MinIO.
-* Keys that only tune MinIO are stored but have no effect. Enabling a protection or a service that Trilith lacks is
+* Keys that only tune MinIO are stored but have no effect. Enabling a protection or a feature that Trilith lacks is
   refused.
 """
 
@@ -23,6 +23,7 @@ from api.operator.minio.admin.service import restart_api_processes
 from api.operator.minio.config import sections as lines
 from api.operator.minio.config.guards import (
     check_redundancy_meets_parity,
+    describe_unsupported_features,
     refuse_unsupported_protections,
     requested_parity,
 )
@@ -51,7 +52,6 @@ CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
 
 # The limit on the stored `mc admin config` variables; enough for a few hundred configuration sections.
 _STORED_BYTES_MAX = 64 * KIB
-_SERVICE_SWITCH_PATTERN = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
 _FILE_PATH_KEY_PATTERN = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
 _VARIABLE_PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
 _VARIABLE_PREFIXES |= {subsystem: ("NOTIFY",) for subsystem in lines.KEYS if subsystem.startswith("notify_")}
@@ -176,11 +176,8 @@ def _translate_config_changes(
     refuse_unsupported_protections(new)
     if (parity := requested_parity(new)) > requested_parity(old):
         check_redundancy_meets_parity(parity, config.copies, config.coded)
-    for name in filter(_SERVICE_SWITCH_PATTERN.fullmatch, new.unused_variable_names):
-        if name in after and parse_on_off_value(after[name]) is not False:
-            raise Refused(
-                "NotImplemented", f"This server does not support {', '.join(lines.variables_to_sections({name: ''}))}."
-            )
+    if unsupported := describe_unsupported_features(dict(after.items() - before.items())):
+        raise Refused("NotImplemented", f"This server does not support that setting. {unsupported[0]}.")
     wanted = change_settings(config, values, write=False)
     return {key: values[key] for key in values if setting_value(wanted, key) != setting_value(config, key)}, targets
 

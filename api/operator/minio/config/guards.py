@@ -1,7 +1,11 @@
-"""Detects MinIO variables for protections that Trilith does not implement. The server must not start while one is
-set."""
+"""Detects MinIO variables that request a protection or a feature which Trilith does not implement.
+
+No server starts without a requested protection. A missing feature prevents only the creation of an empty server, so
+that existing data stays accessible.
+"""
 
 import re
+from collections.abc import Mapping
 
 from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_on_off_value
 from cluster.errors import Refused
@@ -30,6 +34,43 @@ _UNSUPPORTED_PROTECTIONS = {
     ),
 }
 """The reason why Trilith cannot honor a variable, keyed by a regex for the variable's name."""
+
+_UNSUPPORTED_FEATURES = {
+    r"NOTIFY_(ELASTICSEARCH|MQTT|MYSQL|NSQ|POSTGRES)_ENABLE.*": (
+        "Trilith sends events only to webhooks, Kafka, NATS, AMQP and Redis"
+    ),
+    r"NOTIFY_[A-Z]+_TLS_SKIP_VERIFY.*": "Trilith always verifies a broker's certificate; put its CA into certs/CAs",
+    r"LAMBDA_WEBHOOK_ENABLE.*": "Trilith does not transform objects",
+    r"LOGGER_WEBHOOK_ENABLE.*": "Trilith does not send its log to a webhook; the setting alerts.webhook sends alerts",
+    r"IDENTITY_(TLS_ENABLE|PLUGIN_URL)": "users can sign in only with access keys, LDAP and OpenID Connect",
+    r"IDENTITY_LDAP_SRV_RECORD_NAME": "Trilith does not look up LDAP servers in DNS; list them in ldap.urls",
+    r"IDENTITY_LDAP_USER_DN_ATTRIBUTES": "Trilith does not copy LDAP attributes into sessions",
+    r"STS_DURATION": "clients choose the duration of a session; for the console, set MINIO_BROWSER_SESSION_DURATION",
+    r"API_OBJECT_MAX_VERSIONS": "Trilith does not limit the versions of a key; a lifecycle rule can delete old ones",
+    r"API_GZIP_OBJECTS": "Trilith does not compress responses; let a reverse proxy do that",
+    r"API_SELECT_PARQUET": "Trilith does not support S3 Select",
+    r"BROWSER_(CSP|CONTENT_SECURITY|REFERRER)_POLICY": "the console sends its own strict policy",
+    r"CALLHOME_ENABLE": "Trilith sends no diagnostics to a vendor",
+}
+"""The same for features that protect nothing."""
+
+_MINIO_DEFAULT = re.compile(
+    r"9223372036854775807|strict-origin-when-cross-origin"
+    r"|default-src 'self' 'unsafe-eval' 'unsafe-inline';( +(script|connect)-src 'self' https://unpkg\.com;)*"
+)
+"""Matches the defaults of these features other than `off`. MinIO's `mc admin config export` includes them."""
+
+
+def describe_unsupported_features(variables: Mapping[str, str]) -> list[str]:
+    """Return a message for each of these variables that requests a feature which Trilith does not provide."""
+    return [
+        f"{name} cannot be honored: {reason}"
+        for name, value in sorted(variables.items())
+        for pattern, reason in _UNSUPPORTED_FEATURES.items()
+        if re.fullmatch(PREFIX + pattern, name)
+        and parse_on_off_value(value) is not False
+        and not _MINIO_DEFAULT.fullmatch(value)
+    ]
 
 
 def find_unsupported_protections(variables: MinioVariables) -> dict[str, str]:

@@ -61,14 +61,23 @@ def _audit_settings(variables: MinioVariables) -> dict[str, Any]:
     return {"audit.enabled": True, "audit.webhook": url, "audit.reads": True}
 
 
-def _console_settings(variables: MinioVariables) -> dict[str, Any]:
-    text = variables.get_text("BROWSER_SESSION_DURATION")
-    spans = [parse_seconds(span) or 0 for span in re.split(r"(?<=[a-z])(?=[0-9])", text)]
-    if text and not any(spans):
-        raise Refused(
-            "BadConfig", f"MINIO_BROWSER_SESSION_DURATION is {text!r}; it must be a duration such as 12h or 1h30m"
-        )
-    return {"timings.console_session_s": sum(spans)}
+def _limit_settings(variables: MinioVariables) -> dict[str, Any]:
+    if not re.fullmatch("[0-9]{1,9}", requests := variables.get_text("API_REQUESTS_MAX") or "0"):
+        raise Refused("BadConfig", f"MINIO_API_REQUESTS_MAX is {requests!r}; it must be a number")
+    return {
+        "limits.requests_in_flight_max": int(requests),
+        "timings.console_session_s": _duration_s(variables, "BROWSER_SESSION_DURATION"),
+        "timings.upload_abandoned_s": _duration_s(variables, "API_STALE_UPLOADS_EXPIRY"),
+    }
+
+
+def _duration_s(variables: MinioVariables, name: str) -> float:
+    """Return the seconds of a variable such as `1h30m`, or 0 if it is absent."""
+    text = variables.get_text(name)
+    spans = [parse_seconds(span) for span in re.split(r"(?<=[a-z])(?=[0-9])", text)]
+    if text and (None in spans or not any(spans)):
+        raise Refused("BadConfig", f"MINIO_{name} is {text!r}; it must be a duration such as 12h or 1h30m")
+    return sum(filter(None, spans))
 
 
 def _metrics_settings(variables: MinioVariables) -> dict[str, Any]:
@@ -145,7 +154,7 @@ def _issuer_section(variables: MinioVariables, suffix: str) -> dict[str, Any]:
 _TRANSLATORS: tuple[Callable[[MinioVariables], dict[str, Any]], ...] = (
     _s3_settings,
     _audit_settings,
-    _console_settings,
+    _limit_settings,
     _metrics_settings,
     ldap_settings,
     openid_settings,

@@ -12,6 +12,7 @@ PREFIX = "MINIO_"
 
 _DOCKER_SECRETS_DIRECTORY = Path("/run/secrets")
 _ASSIGNMENT = re.compile(r"""(?:export\s+)?([^#=]+?)\s*=\s*(["']?)(.*)\2""")
+_COMMENT = re.compile(r"""\s#|^#\s|^(["']).*\1#""")
 _BOOLEAN_VALUES = dict.fromkeys(("on", "true", "t", "yes", "1", "enabled"), True)
 _BOOLEAN_VALUES |= dict.fromkeys(("off", "false", "f", "no", "0", "disabled"), False)
 _IMAGE_DEFAULT_FILES = ("access_key", "secret_key", "kms_master_key", "config.env")
@@ -31,7 +32,7 @@ class MinioVariables:
     """
 
     def __init__(self, environment: Mapping[str, str], stored: Mapping[str, str] | None = None) -> None:
-        given, assigned = dict(environment), {}
+        given, assigned, quoted = dict(environment), dict[str, str](), set[str]()
         self.files: list[Path] = []
         """The files that contain variables or options, which a restart reads again."""
         if file := given.pop(f"{PREFIX}CONFIG_ENV_FILE", "").strip():
@@ -40,9 +41,13 @@ class MinioVariables:
             # MinIO ignores a missing file. Do the same only if that cannot make the server fall back to the default
             # root key.
             if not (_is_missing(Path(file)) and (has_password or file in _IMAGE_DEFAULT_FILES)):
-                assigned = _parse_env_file(Path(file))
+                assigned, quoted = _parse_env_file(Path(file))
         self.others = {name: value for name, value in assigned.items() if not name.startswith(PREFIX)}
         """The variables in MINIO_CONFIG_ENV_FILE that do not begin with `MINIO_`, such as HTTPS_PROXY."""
+        own = {name: value for name, value in given.items() if name.startswith(PREFIX)} | assigned
+        self.names_with_comments = sorted(name for name in own.keys() - quoted if _COMMENT.search(own[name]))
+        """The variables whose values seem to end with a comment. The environment files of MinIO, systemd and
+        `docker run` have comments only on separate lines."""
         self._given = _minio_variables(given | assigned)
         self._given.pop("CONFIG_ENV_FILE", None)
         self._values = _minio_variables(stored or {}) | self._given
@@ -150,8 +155,9 @@ def _is_missing(file: Path) -> bool:
     return False
 
 
-def _parse_env_file(file: Path) -> dict[str, str]:
-    found = {}
+def _parse_env_file(file: Path) -> tuple[dict[str, str], set[str]]:
+    """Return the variables of a file, and the names of those whose entire value is one quoted string."""
+    found, quoted = {}, set[str]()
     try:
         text = read_text(file)
     except UnusableFile:  # a Windows editor may have saved comments in a legacy code page
@@ -163,6 +169,7 @@ def _parse_env_file(file: Path) -> dict[str, str]:
             raise Refused("BadConfig", f"line {number} of {file} is not UTF-8; save the file as UTF-8")
         if match := _ASSIGNMENT.fullmatch(line):
             found[match[1]] = match[3]
+            (quoted.add if match[2] and match[2] not in match[3] else quoted.discard)(match[1])
         else:
             raise Refused("BadConfig", f"line {number} of {file} does not have the form NAME=VALUE")
-    return found
+    return found, quoted

@@ -90,6 +90,10 @@ def test_each_folder_is_a_disk(folders, shape):
         ("d", {"KMS_KES_ENDPOINT": "https://kes.test"}, "cannot be honored"),
         ("d", {"POLICY_PLUGIN_URL": "https://opa.test"}, "cannot be honored"),
         ("d", {"AUDIT_KAFKA_ENABLE_a": "on"}, "cannot be honored"),
+        ("d", {"NOTIFY_POSTGRES_ENABLE_a": "on"}, "cannot be honored"),
+        ("d", {"API_OBJECT_MAX_VERSIONS": "10"}, "cannot be honored"),
+        ("d", {"API_STALE_UPLOADS_EXPIRY": "1h30x"}, "a duration"),
+        ("d", {"API_REQUESTS_MAX": "many"}, "a number"),
         ("d", {"DISTRIBUTED_MODE_ENABLED": "yes"}, "autojoin"),
         ("d", {"SCHEME": "https", "CERTS_DIR": "certs"}, "public.crt"),
     ],
@@ -119,6 +123,30 @@ def test_the_addresses_count_for_one_start(started, words, variables, wanted):
     run(f"server d {words}", **variables)
     assert tuple(started[name] for name in ("listen", "port", "admin_listen", "admin_port")) == wanted
     assert config().api[0].object_listen == f"127.0.0.1:{wanted[1]}"
+
+
+def test_limits_follow_their_variables_and_a_missing_feature_does_not_stop_an_existing_server():
+    run(API_STALE_UPLOADS_EXPIRY="1h30m0s", API_REQUESTS_MAX="40", API_GZIP_OBJECTS="off")
+    assert (config().timings.upload_abandoned_s, config().limits.requests_in_flight_max) == (5400, 40)
+    assert "warning: MINIO_API_GZIP_OBJECTS cannot be honored" in run(API_GZIP_OBJECTS="on", API_REQUESTS_MAX="0")
+    assert (config().timings.upload_abandoned_s, config().limits.requests_in_flight_max) == (604800, 512)
+
+
+@pytest.mark.parametrize(
+    ("written", "warns"),
+    [
+        ("sesame-12 # new", True),
+        ('"sesame-12"#new', True),
+        ("# sesame-12", True),
+        ("sesame#12", False),
+        ("'sesame #12'", False),
+    ],
+)
+def test_a_trailing_comment_is_part_of_the_value_as_in_minio_and_causes_a_warning(written, warns):
+    Path("env").write_text(f"MINIO_ROOT_PASSWORD={written}\r\n")
+    said = run(CONFIG_ENV_FILE="env", ROOT_USER="shop")
+    assert ("MINIO_ROOT_PASSWORD seems to end" in said, "sesame" in said) == (warns, False)
+    assert root().secret_key == written.strip("'")
 
 
 def test_the_root_key_follows_the_variables_and_never_returns_to_the_default():
@@ -214,6 +242,7 @@ def test_an_incomplete_root_key_does_not_fall_back_to_the_default():
 
 
 def test_unused_variables_are_named_without_their_values():
+    run()
     given = {"REGION": "eu", "LICENSE": "hush", "NOTIFY_MQTT_ENABLE": "on", "EMPTY": ""}
     assert "not used: MINIO_LICENSE, MINIO_NOTIFY_MQTT_ENABLE\n" in run(**given)
     assert "not used: MINIO_LICENSE, MINIO_NOTIFY_MQTT_ENABLE, MINIO_REGION;" in run("up d", **given)

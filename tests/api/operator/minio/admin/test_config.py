@@ -58,8 +58,11 @@ async def test_keys_are_applied_or_refused(monkeypatch):
         assert (":1/b" in shown, "hush" in shown, "hush" in stored) == (True, False, True)
         for bad in ("api root_access=off", "api typo=1", "typo a=1", "site region=a/b", "storage_class standard=EC:5"):
             await root(SET, bad, 400)
-        await root(SET, "notify_mysql:a table=events", 501)
+        for missing in ("notify_mysql:a table=events", "api object_max_versions=5", "api gzip_objects=on"):
+            await root(SET, missing, 501)
         assert await root("GET config") == stored
+        await root(SET, "api stale_uploads_expiry=6h object_max_versions=9223372036854775807 gzip_objects=off")
+        assert load(file).timings.upload_abandoned_s == 6 * 3600
         for name in ("notify_webhook:shop", "region name", "identity_openid"):
             await root(RESET, name)
         assert (b"shop" in await targets(), load(file).s3.region, len(load(file).oidc)) == (False, None, 1)
