@@ -215,6 +215,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
         scheme=scheme,
         coded=config.coded,
         compress=config.compress,
+        like_minio=config.s3.like_minio,
         limits=limits,
         clock=trio.current_time,
         commit_s=commit_s,
@@ -255,7 +256,6 @@ def _add_object_port(
             inventories,
         )
     )
-    s3 = compose_s3(config, name, operations, keyring, access, BucketNotifications(meta, sealer))
     iam = compose_iam(
         meta,
         keyring,
@@ -265,11 +265,14 @@ def _add_object_port(
         ldap=data.ldap,
         like_minio=config.s3.like_minio,
     )
-    website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     node = next(api for api in config.api if api.name == name)
     process = ApiProcessState(node, lambda: port.in_flight, lambda: len(connections.open))
     key_problems = KeyHealthChecker(data.keys)
     status = StatusReader(config, meta, data.nodes, process, key_problems, keyring.root)
+    s3 = compose_s3(
+        config, name, operations, keyring, access, BucketNotifications(meta, sealer), status.read_usable_bytes
+    )
+    website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     targets, named_keys = Targets(meta, sealer, probe_target_features), KeyAdministration(meta, data.keys, key_problems)
     admin = AdminDialect(
         AdminComponents(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),

@@ -64,7 +64,7 @@ It is wider than IAM's AccessKeyId (16 to 128 letters, digits and underscores), 
 the access key.
 """
 
-_SECRET_KEY = re.compile(r"\S.{6,126}\S")
+_SECRET_KEY = re.compile(r"\S.{6,}\S")
 
 
 @dataclass(frozen=True, slots=True)
@@ -360,8 +360,14 @@ def why_credentials_invalid(key: Credentials) -> str | None:
         return (
             f"access key {key.access_key[:140]!r} is not valid: it must have 3 to 128 letters, digits and any of _.@+-"
         )
-    if not (_SECRET_KEY.fullmatch(key.secret_key) and key.secret_key.isprintable()):
-        return "the secret key is not valid: it must have 8 to 128 printable characters, without a space at either end"
+    if (
+        not (_SECRET_KEY.fullmatch(key.secret_key) and key.secret_key.isprintable())
+        or len(key.secret_key.encode()) > 512
+    ):
+        return (
+            "the secret key is not valid: it must have at least 8 printable characters and at most 512 bytes, "
+            "without a space at either end"
+        )
     return None
 
 

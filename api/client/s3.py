@@ -143,11 +143,15 @@ def s3_path(bucket: str, key: str = "") -> str:
 
 
 def encode_header_for_forwarding(name: str, value: str) -> tuple[str, str]:
-    """Convert a response header so that `S3Client` can send it in a request. A value in UTF-8 keeps its bytes, and any
-    other value is read as Latin-1."""
+    """Convert a response header so that `S3Client` can send it in a request."""
+    return _QUOTED + name, quote(decode_header_value(value))
+
+
+def decode_header_value(value: str) -> str:
+    """Return the text of a response header, whose bytes are read as UTF-8 if possible, and otherwise as Latin-1."""
     with contextlib.suppress(UnicodeDecodeError):
-        value = value.encode("latin-1").decode()
-    return _QUOTED + name, quote(value)
+        return value.encode("latin-1").decode()
+    return value
 
 
 def guess_root_element(document: bytes) -> str:

@@ -1,13 +1,13 @@
 """Reads the access rules that authorize a request: the rules of an access key, a role or a bucket. Only reads rows.
 
-The size of each result is bounded. A user has at most 10 groups. The user and each group have at most 10 attached
-policies, which makes 3 MB with their documents.
+The size of each result is bounded by `IDENTITY_BYTES_MAX`. An identity with more policies is denied all access, because
+any omitted policy could contain a Deny.
 """
 
 from collections.abc import Iterable, Iterator
 
 from metaraft.protocol.iam.changes import Subjects, access_key_subject, entity_subject
-from metaraft.protocol.iam.model import ACCESS_SETTINGS, Role, User
+from metaraft.protocol.iam.model import ACCESS_SETTINGS, APPLIED_POLICY_OVERHEAD_BYTES, IDENTITY_BYTES_MAX, Role, User
 from metaraft.protocol.iam.queries import (
     AppliedPolicy,
     GetIdentity,
@@ -40,7 +40,8 @@ def get_access_key_identity(rows: Reader, _space: int, query: GetIdentity, _rows
         return found
     key, user = found
     identities: list[Identity] = [user, *(group_by_id(rows, group_id) for group_id in user.groups)]
-    policies = tuple(policy for identity in identities for policy in _policies_of_identity(rows, identity))
+    if isinstance(policies := _collect_policies(rows, identities), Failed):
+        return policies
     boundary = _permissions_boundary(rows, user)
     subjects = (access_key_subject(key.access_key), *_access_subjects(identities, (*policies, boundary)))
     return IdentityFound(key, user, policies, boundary, access_revision(rows), subjects)
@@ -51,7 +52,9 @@ def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_m
     role = entity_by_id(rows, "role", query.role_id)
     if not isinstance(role, Role):
         return refused("NoSuchEntity", f"there is no role with the id {query.role_id!r}")
-    policies, boundary = tuple(_policies_of_identity(rows, role)), _permissions_boundary(rows, role)
+    if isinstance(policies := _collect_policies(rows, [role]), Failed):
+        return policies
+    boundary = _permissions_boundary(rows, role)
     subjects = _access_subjects((role,), (*policies, boundary))
     return RoleIdentityFound(role, policies, boundary, access_revision(rows), subjects)
 
@@ -66,6 +69,18 @@ def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _ro
 def _access_subjects(identities: Iterable[Identity], policies: Iterable[AppliedPolicy | None]) -> Subjects:
     managed = (policy.managed for policy in policies if policy is not None and policy.managed is not None)
     return tuple(map(entity_subject, dict.fromkeys((*map(entity_reference, identities), *managed))))
+
+
+def _collect_policies(rows: Reader, identities: list[Identity]) -> tuple[AppliedPolicy, ...] | Failed:
+    policies, size = [], 0
+    for identity in identities:
+        for policy in _policies_of_identity(rows, identity):
+            policies.append(policy)
+            size += len(policy.document.encode()) + APPLIED_POLICY_OVERHEAD_BYTES
+            if size > IDENTITY_BYTES_MAX:
+                message = f"the policies of this identity exceed {IDENTITY_BYTES_MAX} bytes in total; detach some"
+                return refused("AccessDenied", message)
+    return tuple(policies)
 
 
 def _policies_of_identity(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:

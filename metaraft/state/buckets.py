@@ -17,6 +17,7 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
+from metaraft.protocol.level_limits import BUCKETS_MAX
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_erasure_scheme_reason
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.bucket_snapshots.timeline import read_bucket_timeline
@@ -40,10 +41,6 @@ from metaraft.state.versions import invalid_owner
 BUCKET_NAME_BYTES_MAX = 63
 """The maximum length of a bucket name, from S3's 'Bucket naming rules'. The other naming rules are checked before a
 command enters the log."""
-
-BUCKETS_MAX = 10_000
-"""The maximum number of buckets in a cluster. It is a constant, because configuration must not affect how log entries
-are applied."""
 
 SETTINGS_MAX = 64
 """The maximum number of settings of one bucket. It is far above the number of setting types that exist."""

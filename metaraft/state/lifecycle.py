@@ -21,7 +21,6 @@ from metaraft.protocol.classes import storage_class_name
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.lifecycle import (
     EXPIRIES_MAX,
-    NEWER_VERSIONS_MAX,
     RESTORE_DAYS_MAX,
     RULES_BYTES_MAX,
     SCAN_RANGES_MAX,
@@ -34,6 +33,7 @@ from metaraft.protocol.commands.lifecycle import (
     slice_of_scan_range,
 )
 from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.level_limits import limits_at_level
 from metaraft.protocol.model import Bucket, VersionSelector
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.results import ExpiriesApplied, Failed, ObjectRestored, Result, refused
@@ -232,7 +232,7 @@ def _has_successor_version(counters: Counters, location: ObjectLocation, expiry:
 def _has_enough_newer_versions(counters: Counters, location: ObjectLocation, found: VersionRow, newer: int) -> bool:
     """Return whether at least `newer` noncurrent versions, plus the current version, are newer than the version
     `found`."""
-    if not 0 < newer <= NEWER_VERSIONS_MAX:
+    if not 0 < newer <= limits_at_level(counters.state.level).newer_versions:
         return newer == 0
     return _count_rows(counters, location.versions, found.row_key, newer + 1) > newer
 

@@ -57,14 +57,14 @@ BAD_USERS: list[tuple[Any, int, str]] = [
     (GOOD | {"access_key": "ANNKEY"}, 409, "KeyExists"),
     (GOOD | {"access_key": ACCESS}, 409, "KeyExists"),
     (GOOD | {"id": ACCESS}, 409, "UserExists"),
-    *((GOOD | {"name": name}, 400, "InvalidArgument") for name in ("", "a b", "a/b", "ü", "a" * 65, "a\n", "\0")),
+    *((GOOD | {"name": name}, 400, "InvalidArgument") for name in ("", "a b", "a/b", "ü", "a" * 129, "a\n", "\0")),
     *(
         (GOOD | {"access_key": key}, 400, "InvalidArgument")
         for key in ("", "ab", "a/b", "a b c", "a" * 129, "äöü", "abc\n")
     ),
     *(
         (GOOD | {"secret_key": key}, 400, "InvalidArgument")
-        for key in ("", "hidden7", "h" * 129, "hidden ü hidden ", "hidden one ", "hidden12\n")
+        for key in ("", "hidden7", "h" * 513, "hidden ü hidden ", "hidden one ", "hidden12\n")
     ),
     *((GOOD | {"id": name}, 400, "InvalidArgument") for name in ("", "a b", "a/b", "a" * 129, "ü", "a\0")),
     *((GOOD | {"display_name": name}, 400, "InvalidArgument") for name in ("", "a" * 65, "a\nb", "\0", "\x7f")),

@@ -59,7 +59,7 @@ def mb(bucket: str, plan: bool, cluster: SelectedCluster, as_json: bool, **optio
     if plan:
         with cluster.client() as client:
             query = {name: str(value) for name, value in changes.redundancy_request_fields.items()}
-            client.call("GET", f"{bucket_path(check_bucket_name(bucket))}/plan", query=query).body()
+            client.call("GET", f"{bucket_path(check_bucket_name(bucket, like_minio=True))}/plan", query=query).body()
         print_message("note: --plan checks only the name, the permission to create the bucket, --copies and --coded")
         text = f"{escape_for_terminal(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)

@@ -48,7 +48,8 @@ from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, to_utf_8
-from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
+from metaraft.protocol.commands.lifecycle import COLDNESS, Action
+from metaraft.protocol.level_limits import RAISED_LIMITS
 
 _ACTION_NOUNS: dict[Action, str] = {
     "current": "object",
@@ -63,7 +64,7 @@ _bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete
 def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     """Add the argument FILE, and the options that define a single rule as an alternative to FILE, to a command."""
     days = click.IntRange(min=1)
-    kept = click.IntRange(1, NEWER_VERSIONS_MAX)
+    kept = click.IntRange(1, RAISED_LIMITS.newer_versions)
     age = click.IntRange(min=0)
     classes = click.Choice([name for name, coldness in COLDNESS.items() if coldness])
     options = (

@@ -93,6 +93,7 @@ class Buckets:
         coded: str = "",
         *,
         compress: bool = False,
+        like_minio: bool = False,
     ) -> None:
         """Set the defaults for new buckets.
 
@@ -102,6 +103,7 @@ class Buckets:
         self._meta = meta
         self._scheme = scheme
         self._coded = coded
+        self._like_minio = like_minio
         self._default_compression = Compression(plain=True) if compress else None
         self.default_encryption: BucketEncryption | None = None
         if key:
@@ -130,7 +132,7 @@ class Buckets:
         Raises Refused: InvalidBucketName; BucketAlreadyExists; LevelTooLow if erasure coding, a region, settings or a
         lock need a higher feature level; InvalidArgument if the disks cannot support the default erasure coding.
         """
-        check_bucket_name(name)
+        check_bucket_name(name, like_minio=self._like_minio)
         compression = await self.default_compression()
 
         async def create(scheme: Scheme) -> Bucket:
@@ -175,7 +177,7 @@ class Buckets:
     async def check_can_create(self, name: str, scheme: Scheme | None, call: Call) -> None:
         """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
         as `create`."""
-        check_bucket_name(name)
+        check_bucket_name(name, like_minio=self._like_minio)
         if scheme is None and self._coded not in ("", "auto"):
             scheme = await self.parse_erasure_coding(self._coded, call)
         if isinstance(scheme, ErasureCoded):

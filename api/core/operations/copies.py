@@ -6,9 +6,10 @@ source's key could decrypt the copy forever, and the visible MD5 of one object c
 encryption hides.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Buffer, Callable, Mapping
 from copy import replace
 from functools import partial
+from typing import Protocol
 
 import msgspec
 
@@ -36,6 +37,7 @@ from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.ranges import Span
 from api.runtime.http.version_ids import normalize_for_idempotency_key, selector_version_id
 from cluster.errors import Refused, Unavailable
+from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Version
@@ -46,6 +48,26 @@ UNREADABLE_SOURCE_REVISION = 0
 If the source could not be read, the copy command uses it as the source's revision, so that the commit refuses any
 source.
 """
+
+
+class LargeWriter(Protocol):
+    """Stores content that exceeds `limits.put_bytes_max`. `LargePuts` implements this on top of all operations."""
+
+    @property
+    def limits(self) -> Limits: ...
+
+    async def put(
+        self,
+        bucket: str,
+        key: str,
+        new: NewObject,
+        body: AsyncIterable[Buffer],
+        *,
+        size: int,
+        expected: ExpectedDigests,
+        condition: Condition,
+        call: Call,
+    ) -> WriteResult: ...
 
 
 class Copies(ObjectReads):
@@ -71,12 +93,14 @@ class Copies(ObjectReads):
         algorithm: ChecksumAlgorithm | None = None,
         require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
         source_key: bytes | None = None,
+        large_puts: LargeWriter | None = None,
     ) -> WriteResult:
         """Write a new version of `target` (bucket, key) with the content of `source`.
 
         `source_key` is the SSE-C key of the source. The encryption of the copy follows `new` or the target bucket,
         regardless of the source's encryption. `algorithm` selects a full-object checksum for the copy; the content is
-        read if the source lacks that checksum. `require_tags` authorizes the tags that are copied.
+        read if the source lacks that checksum. `require_tags` authorizes the tags that are copied. `large_puts` stores
+        the content if it must be written again and is too large for one part.
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed), and Unavailable (SourceChanged) if
         the source changed during every attempt.
@@ -132,7 +156,7 @@ class Copies(ObjectReads):
                 shares = is_durable and copy_may_share_source_chunks(
                     origin.found.version, source_key, choice, algorithm
                 )
-                copy = self._copy_sharing_chunks if shares else self._copy_bytes
+                copy = self._copy_sharing_chunks if shares else partial(self._copy_bytes, large_puts)
                 written = await copy(origin, command, choice, algorithm, renewed, commit_key)
             except Unavailable as error:
                 if error.code == "SourceChanged" and refused is not None and refused.code not in _LOOKUP_ERRORS:
@@ -202,6 +226,7 @@ class Copies(ObjectReads):
 
     async def _copy_bytes(
         self,
+        large_puts: LargeWriter | None,
         origin: UnlockedVersion,
         copy: CopyObject,
         choice: EncryptionChoice | None,
@@ -218,6 +243,12 @@ class Copies(ObjectReads):
         new = NewObject(ObjectDescription(*described, tags), copy.acl, copy.lock, storage_class=copy.storage_class)
         algorithms = (*source.checksums,) if algorithm is None else (algorithm, *source.checksums)
         expected = ExpectedDigests(algorithms=algorithms or ("CRC64NVME",))
+        if large_puts is not None and source.size > large_puts.limits.put_bytes_max:
+            new = replace(new, encryption=choice)
+            async with open_as_stream(self.open_content(origin.found, Span(0, source.size), call, origin.key)) as body:
+                return await large_puts.put(
+                    *target, new, body, size=source.size, expected=expected, condition=copy.condition, call=call
+                )
         new_key = None if choice is None else await self._keys.create_key(choice, target, call)
         async with (
             open_as_stream(self.open_content(origin.found, Span(0, source.size), call, origin.key)) as pieces,

@@ -1,10 +1,10 @@
-"""Stores a PUT that exceeds `put_bytes_max` as a multipart upload, because MinIO accepts such large PUTs.
+"""Stores a PUT or a copy that exceeds `put_bytes_max` as a multipart upload, because MinIO accepts such requests.
 
 Each part stays within the size that commands, rewrites and replication are designed for. The object becomes visible
 once the digests of the entire body are verified, and it gets a multipart ETag.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Buffer
 from contextlib import suppress
 from copy import replace
 from dataclasses import dataclass
@@ -15,7 +15,6 @@ from api.core.access.call import Call
 from api.core.operations.operations import Operations
 from api.core.operations.values import NewObject, RequestedPart, WriteResult
 from api.runtime.http.digests import DIGESTS, Digester, ExpectedDigests
-from api.runtime.http.messages import RequestBody
 from cluster.errors import TrilithError
 from cluster.limits import Limits
 from metaraft.protocol.commands.objects import Condition
@@ -38,7 +37,7 @@ class LargePuts:
         bucket: str,
         key: str,
         new: NewObject,
-        body: RequestBody,
+        body: AsyncIterable[Buffer],
         *,
         size: int,
         expected: ExpectedDigests,
@@ -86,7 +85,7 @@ class LargePuts:
 class _BodySplitter:
     """Splits one request body into the bodies of parts, and computes the digests of the entire body."""
 
-    def __init__(self, body: RequestBody, digester: Digester) -> None:
+    def __init__(self, body: AsyncIterable[Buffer], digester: Digester) -> None:
         self._pieces = aiter(body)
         self._digester = digester
         self._rest = b""

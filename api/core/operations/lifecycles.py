@@ -16,10 +16,11 @@ from api.core.operations.values import WriteResult
 from api.runtime.http.version_ids import normalize_for_idempotency_key
 from cluster.errors import Refused, TrilithError
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX, RestoreObject, SetLifecycle
 from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.level_limits import INITIAL_LIMITS, RAISED_LIMITS_LEVEL
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleScan
@@ -43,7 +44,7 @@ class Lifecycle(NamedTuple):
 class Lifecycles:
     """Operations on lifecycle rules. `day_s` is the length of a day in the rules."""
 
-    def __init__(self, meta: Metadata, buckets: Buckets, day_s: float) -> None:
+    def __init__(self, meta: AccessMetadata, buckets: Buckets, day_s: float) -> None:
         self._meta = meta
         self._buckets = buckets
         self._cache = stored.RulesCache(day_s)
@@ -68,6 +69,9 @@ class Lifecycles:
         # Nothing to remove; this also succeeds at a feature level without lifecycle rules.
         if new is None and not current and not replaces:
             return
+        most = INITIAL_LIMITS.newer_versions
+        if new is not None and any(rule.kept_versions_max > most for rule in new.rules):
+            await self._meta.require_level(RAISED_LIMITS_LEVEL, f"keeping more than {most} noncurrent versions")
         classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.transition_classes})
         command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces, tuple(classes))
         await commit(

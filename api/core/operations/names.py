@@ -9,6 +9,7 @@ import re
 
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _IPV4 = re.compile(r"\d+\.\d+\.\d+\.\d+")
@@ -25,26 +26,29 @@ def is_possible_bucket_name(name: str) -> bool:
     return _BUCKET.fullmatch(name) is not None
 
 
-def bucket_name_error(name: str) -> str | None:
-    """Return the reason why a new bucket may not have this name, or None if the name is valid."""
+def bucket_name_error(name: str, *, like_minio: bool = False) -> str | None:
+    """Return the reason why a new bucket may not have this name, or None if the name is valid.
+
+    With `like_minio`, the only reserved names are those that address a bucket snapshot.
+    """
     if not _BUCKET.fullmatch(name):
         return "it must be 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at each end"
     if ".." in name:
         return "it must not have two dots in a row"
     if _IPV4.fullmatch(name):
         return "it must not look like an IP address"
-    for part in _PREFIXES:
+    for part in () if like_minio else _PREFIXES:
         if name.startswith(part):
             return f"it must not begin with {part!r}"
-    for part in _SUFFIXES:
+    for part in (ALIAS_SUFFIX,) if like_minio else _SUFFIXES:
         if name.endswith(part):
             return f"it must not end with {part!r}"
     return None
 
 
-def check_bucket_name(name: str) -> str:
+def check_bucket_name(name: str, *, like_minio: bool = False) -> str:
     """Return the name if a new bucket may have it. Raises Refused (InvalidBucketName)."""
-    reason = bucket_name_error(name)
+    reason = bucket_name_error(name, like_minio=like_minio)
     if reason is not None:
         raise Refused("InvalidBucketName", f"bucket name {name[:80]!r} is not allowed: {reason}")
     return name

@@ -64,6 +64,7 @@ class Operations:
         new_bucket_key: str = "",
         coded: str = "",
         compress: bool = False,
+        like_minio: bool = False,
     ) -> "Operations":
         """Build all operations on top of a metadata client, a writer and a reader.
 
@@ -71,7 +72,7 @@ class Operations:
         encrypts new buckets. `commit_s` is the timeout of a commit after its body is stored. `day_s` is the length of a
         day in lifecycle rules.
         """
-        buckets = Buckets(meta, scheme, clock, new_bucket_key, coded, compress=compress)
+        buckets = Buckets(meta, scheme, clock, new_bucket_key, coded, compress=compress, like_minio=like_minio)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits, keys)
         reads = UploadReads(meta, keys)

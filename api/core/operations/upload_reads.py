@@ -8,6 +8,7 @@ from api.core.encryption.decryption import decrypt_part_heads
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
 from cluster.errors import Refused, Unavailable
+from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, PartsListed, UploadFound
 
@@ -26,12 +27,19 @@ class UploadReads:
     async def list_parts(
         self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call
     ) -> PartsListed:
-        """List up to `limit` parts (at most 1,000) with numbers above `after`.
+        """List up to `limit` parts with numbers above `after`.
 
         Raises Refused (NoSuchBucket, NoSuchUpload).
         """
         query = ListParts(bucket=bucket, key=key, upload_id=upload_id, after=after, limit=limit)
-        return await read(self._meta, query, call)
+        listed = await read(self._meta, query, call)
+        while limit > LIST_LIMIT_MAX and listed.more and len(listed.parts) < limit:
+            rest = replace(query, after=listed.parts[-1].number, limit=limit - len(listed.parts))
+            page = await read(self._meta, rest, call)
+            if page.upload.generation != listed.upload.generation:
+                break  # a page shows one state of the upload, so it ends early
+            listed = replace(page, parts=listed.parts + page.parts, chunks=listed.chunks | page.chunks)
+        return listed
 
     async def try_decrypt_checksums(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
         """Return the page of parts with its checksums decrypted, if the request has a key that can decrypt them.

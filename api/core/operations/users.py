@@ -46,7 +46,7 @@ DISPLAY_NAME_CHARS_MAX = 64
 EMAIL_CHARS_MAX = 254
 """The maximum length of an email address (RFC 5321 4.5.3.1.3, without the angle brackets)."""
 
-_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
+_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,128}")
 _CANONICAL_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
 _EMAIL = re.compile(r"[!-?A-~]+@[!-?A-~]+")
 
@@ -367,7 +367,7 @@ def _policy_document(permissions: Permissions, characters_max: int) -> str:
 def user_validation_error(user: User) -> str | None:
     """Return the reason why a user's name, id, display name or email address is invalid, or None if all are valid."""
     if not _NAME.fullmatch(user.name):
-        return f"user name {user.name[:80]!r} is not valid: use 1 to 64 letters, digits and any of _+=,.@-"
+        return f"user name {user.name[:80]!r} is not valid: use 1 to 128 letters, digits and any of _+=,.@-"
     if not _CANONICAL_ID.fullmatch(user.canonical_id):
         return f"id {user.canonical_id[:140]!r} is not valid: use 1 to 128 letters, digits and any of ._-"
     if not user.display_name.isprintable() or not 1 <= len(user.display_name) <= DISPLAY_NAME_CHARS_MAX:

@@ -74,6 +74,7 @@ from cluster.waits import PressureGauge
 from cluster.work_folder import read_folder_problems
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import ErasureCoded, Scheme
 
 NODE_SECTIONS = {
     "hosts": hosts.read,
@@ -196,6 +197,13 @@ class StatusReader:
     async def read(self) -> StatusFacts:
         """Return the current status of the cluster."""
         return (await self.read_with_metrics())[0]
+
+    async def read_usable_bytes(self, scheme: Scheme) -> int | None:
+        """Estimate how many more bytes of objects fit into a bucket with this scheme; None means unknown."""
+        facts = await self.read()
+        if isinstance(scheme, ErasureCoded):
+            return next((one.usable_bytes for one in facts.codings if (one.k, one.m) == (scheme.k, scheme.m)), None)
+        return facts.usable_bytes and facts.usable_bytes * facts.copies // scheme.n
 
     async def poll(self) -> StatusFacts:
         """Return the status like `read`, and also sample the resource pressure and the growth. For periodic polling."""

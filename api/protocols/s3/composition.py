@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping
+from copy import replace
 from dataclasses import dataclass
 
 from blake3 import blake3
@@ -28,6 +29,7 @@ from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.minio.extension import Extension
 from api.protocols.s3.minio.forced_deletes import ForcedDeleteHandlers
+from api.protocols.s3.minio.veeam import ReadUsableBytes, VeeamDocuments
 from api.protocols.s3.objects.attributes import AttributesHandler
 from api.protocols.s3.objects.copy import CopyHandler
 from api.protocols.s3.objects.delete_many import DeleteObjectsHandler
@@ -71,6 +73,7 @@ def compose_s3(
     keyring: Keyring,
     access: BucketAccess,
     notifications: BucketNotifications,
+    read_usable_bytes: ReadUsableBytes,
     now: Callable[[], float] = time.time,
 ) -> S3Service:
     """Build the S3 API for the API process `name`. `now` is the wall clock, which is used to validate signatures and
@@ -78,6 +81,8 @@ def compose_s3(
     host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
     long_responses = SlowOperationResponder(host_id)
     parts = build_s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
+    if config.s3.like_minio:
+        parts = replace(parts, veeam=VeeamDocuments(operations, read_usable_bytes, now).get)
     return S3Service(S3Dialect(parts), long_responses)
 
 
@@ -182,7 +187,14 @@ def build_object_handlers(
     return {
         "PutObject": objects.put,
         "CopyObject": CopyHandler(
-            operations.objects, operations.buckets, authorizer, new_objects, limits, long_responses, lifecycles
+            operations.objects,
+            operations.buckets,
+            authorizer,
+            new_objects,
+            limits,
+            long_responses,
+            lifecycles,
+            large_puts,
         ).put,
         "RenameObject": RenameHandler(Transactions(operations), authorizer).put,
         "GetObject": downloads.get,

@@ -33,7 +33,8 @@ from api.protocols.s3.formats.owners import EXPECTED_OWNER, check_expected_owner
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.formats.replication import REPLICA
 from api.protocols.s3.minio.extension import Extension
-from api.protocols.s3.minio.spellings import normalize_minio_request
+from api.protocols.s3.minio.spellings import normalize_minio_request, translate_error_like_minio
+from api.protocols.s3.minio.veeam import VEEAM_KEYS
 from api.protocols.s3.objects.post import FormUploadHandler
 from api.protocols.s3.permissions.condition_keys import request_condition_keys
 from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
@@ -97,6 +98,7 @@ class S3Components:
     now: Callable[[], float] = time.time
     extensions: Mapping[str, Extension] = field(default_factory=dict)
     like_minio: bool = False
+    veeam: Handler | None = None
 
 
 class S3Dialect:
@@ -128,6 +130,8 @@ class S3Dialect:
             self._record_attempted_action(request)
             if error.code == "NoSuchBucket" and not shows_missing:
                 error = self._translate_missing_bucket_error(error, request)
+            elif self._components.like_minio:
+                error = translate_error_like_minio(error, request.notes.operation)
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
             response = await self._add_cors_headers(request, response)
@@ -248,6 +252,10 @@ class S3Dialect:
         try:
             response = await handler(admitted)
         except Refused as error:
+            if key in VEEAM_KEYS and self._components.veeam and _is_signed_read_of_missing_key(admitted, error):
+                return await self._components.veeam(admitted)
+            if error.code == "NoSuchUpload" and maybe_parse_upload_id(query.get("uploadId", "")) is None:
+                await self._components.buckets.find(bucket, call)  # NoSuchBucket takes precedence
             if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
                 await self._components.authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
@@ -328,6 +336,11 @@ def _decode_bucket_name(raw: bytes) -> str:
         return raw.decode()
     except UnicodeDecodeError:
         raise Refused("InvalidBucketName", "the bucket name is not valid UTF-8") from None
+
+
+def _is_signed_read_of_missing_key(request: S3Request, error: Refused) -> bool:
+    is_read = request.operation.name in ("GetObject", "HeadObject")
+    return is_read and error.code == "NoSuchKey" and request.call.principal.kind != "anonymous"
 
 
 def _target_kind(address: Address) -> Target:

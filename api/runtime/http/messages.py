@@ -58,6 +58,9 @@ _INTERPRETED_HEADER = re.compile(
 )
 """Matches the names of the headers that Trilith interprets. Their values must be valid UTF-8."""
 
+_DESCRIPTIVE_HEADERS = ("content-disposition", "content-type", "x-amz-meta-")
+"""The exceptions, which may also be in Latin-1. Browsers and Node.js encode the accents of a file name that way."""
+
 
 class RequestBody(Protocol):
     """A request body, which can be read only once. A request body is never delimited by closing the connection (RFC
@@ -230,7 +233,7 @@ def _decode_header(header: tuple[bytes, bytes]) -> tuple[str, str]:
     try:
         return name, header[1].decode()
     except UnicodeDecodeError:
-        if _INTERPRETED_HEADER.fullmatch(name) is not None:
+        if _INTERPRETED_HEADER.fullmatch(name) is not None and not name.startswith(_DESCRIPTIVE_HEADERS):
             raise Refused("InvalidHeader", f"the value of header {name!r} is not UTF-8") from None
         return name, header[1].decode("latin-1")  # other headers are opaque bytes (RFC 9110 5.5)
 

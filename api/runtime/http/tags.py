@@ -26,7 +26,11 @@ def check_tags(tags: dict[str, str], tags_max: int) -> dict[str, str]:
     Raises Refused (InvalidTag) otherwise.
     """
     if len(tags) > tags_max:
-        raise Refused("InvalidTag", f"There are {len(tags)} tags; at most {tags_max} are allowed")
+        raise Refused(
+            "InvalidTag",
+            f"There are {len(tags)} tags; at most {tags_max} are allowed",
+            detail={"tags_max": str(tags_max)},
+        )
     for key, value in tags.items():
         if not 0 < len(key) <= KEY_CHARACTERS_MAX or not _has_only_allowed_characters(key):
             raise _invalid_tag_error("key", key, f"1 to {KEY_CHARACTERS_MAX}")

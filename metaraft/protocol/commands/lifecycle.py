@@ -26,10 +26,6 @@ SCAN_RANGES_MAX = 16
 """The maximum number of key ranges of one lifecycle scan. Each command of the scan rewrites the cursors of all
 ranges."""
 
-NEWER_VERSIONS_MAX = 100
-"""The maximum number of noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). The state machine has
-to count that many versions for an expiry."""
-
 RESTORE_DAYS_MAX = 30_000
 """The maximum number of days for which an archived version can be restored, as in S3."""
 

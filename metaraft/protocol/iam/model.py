@@ -80,19 +80,23 @@ WHITE_SPACE_FACTOR = 4
 """The number of bytes that a policy document may have, including white space, for each character of its quota.
 Indentation doubles the size of JSON."""
 
-POLICY_VERSIONS_MAX = 5
-ATTACHED_POLICIES_MAX = 10
-"""The maximum number of managed policies that can be attached to one user, group or role."""
+IDENTITY_BYTES_MAX, APPLIED_POLICY_OVERHEAD_BYTES = 7 << 20, 512
+"""The maximum total size of the policies that apply to one user or role, which must fit into one RPC frame, and the
+size that each policy counts in addition to its document."""
 
-USER_GROUPS_MAX = 10
-ACCOUNT_GROUPS_MAX = 300
+POLICY_VERSIONS_MAX = 5
 ACCOUNT_ROLES_MAX = 1000
-ACCOUNT_POLICIES_MAX = 1500
 ACCOUNT_PROFILES_MAX = 1000
 TAGS_MAX = 50
 TAG_KEY_CHARACTERS_MAX = 128
 TAG_VALUE_CHARACTERS_MAX = 256
-NAME_CHARACTERS_MAX = {"user": 64, "group": 128, "role": 64, "policy": 128, "profile": 128}
+NAME_CHARACTERS_MAX = {
+    "user": 128,
+    "group": 128,
+    "role": 64,
+    "policy": 128,
+    "profile": 128,
+}
 PATH_CHARACTERS_MAX = 512
 DESCRIPTION_CHARACTERS_MAX = 1000
 SESSION_S_MIN = 3600

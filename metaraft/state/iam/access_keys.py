@@ -14,6 +14,7 @@ from metaraft.protocol.iam.model import (
     AccessKey,
     Entity,
 )
+from metaraft.protocol.level_limits import limits_at_level
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import decode_access_key
 from metaraft.rows.schema import access_key_row_key, prefix_range_end, user_access_keys_prefix
@@ -27,10 +28,6 @@ from metaraft.state.iam.writer import (
     lookup_entity,
     put_access_key,
 )
-
-USER_KEYS_MAX = 100
-"""The maximum number of access keys of one user. There is a limit because a listing of users includes all their
-keys."""
 
 ACCESS_KEY_BYTES_MAX = 128
 """The maximum length of an access key id. In IAM's AccessKey type, AccessKeyId has 16 to 128 characters."""
@@ -125,8 +122,8 @@ def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
     if failed is not None:
         return failed
     count = len(list_access_keys(writer, key.user))
-    if count >= USER_KEYS_MAX:
-        message = f"the user {key.user!r} has {count} keys; at most {USER_KEYS_MAX} are possible"
+    if count >= (most := limits_at_level(writer.state.level).user_keys):
+        message = f"the user {key.user!r} has {count} keys; at most {most} are possible"
         return refused("TooManyKeys", message)
     insert_access_key(writer, key)
     return done_with_access_change(writer, space)

@@ -22,8 +22,6 @@ from metaraft.protocol.iam.commands import (
     TagEntity,
 )
 from metaraft.protocol.iam.model import (
-    ACCOUNT_GROUPS_MAX,
-    ACCOUNT_POLICIES_MAX,
     ACCOUNT_PROFILES_MAX,
     ACCOUNT_ROLES_MAX,
     CASE_INSENSITIVE_LEVEL,
@@ -32,7 +30,6 @@ from metaraft.protocol.iam.model import (
     SESSION_S_MAX,
     SESSION_S_MIN,
     TRUST_POLICY_CHARACTERS_MAX,
-    USER_GROUPS_MAX,
     Entity,
     Group,
     InstanceProfile,
@@ -41,6 +38,7 @@ from metaraft.protocol.iam.model import (
     User,
     matching_tag_keys,
 )
+from metaraft.protocol.level_limits import limits_at_level
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
@@ -79,14 +77,6 @@ from metaraft.state.iam.writer import (
     update_entity_count,
 )
 
-_ENTITIES_PER_ACCOUNT_MAX = {
-    "group": ACCOUNT_GROUPS_MAX,
-    "role": ACCOUNT_ROLES_MAX,
-    "policy": ACCOUNT_POLICIES_MAX,
-    "profile": ACCOUNT_PROFILES_MAX,
-}
-
-
 # ---- creating
 
 
@@ -106,7 +96,14 @@ def _check_new_entity(writer: Writer, entity: Group | Role | ManagedPolicy | Ins
     if entity_by_id(writer.rows, kind, entity_id_of(entity)) is not None:
         return refused("EntityAlreadyExists", f"there is a {kind} with the id {entity_id_of(entity)!r} already")
     count = getattr(account_entity_counts(writer.rows, entity.account), kind)
-    if count >= _ENTITIES_PER_ACCOUNT_MAX[kind]:
+    limits = limits_at_level(writer.state.level)
+    most = {
+        "group": limits.groups,
+        "role": ACCOUNT_ROLES_MAX,
+        "policy": limits.policies,
+        "profile": ACCOUNT_PROFILES_MAX,
+    }
+    if count >= most[kind]:
         return refused("LimitExceeded", f"the account has {count} entities of the kind {kind}, which is the limit")
     return None
 
@@ -256,7 +253,8 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
     kind = entity_kind_of(entity)
     name = entity.name if command.name is None else command.name
     path = entity.path if command.path is None else command.path
-    reason = invalid_name(f"a {kind}'s name", name, 1, NAME_CHARACTERS_MAX[kind]) or invalid_path(path)
+    most = limits_at_level(writer.state.level).user_name_characters if kind == "user" else NAME_CHARACTERS_MAX[kind]
+    reason = invalid_name(f"a {kind}'s name", name, 1, most) or invalid_path(path)
     if reason is not None:
         return refused("BadEntity", reason)
     renamed = msgspec.structs.replace(entity, name=name, path=path)
@@ -328,10 +326,8 @@ def set_group_membership(writer: Writer, space: int, command: SetMembership) -> 
     if command.member and group.group_id in user.groups:
         return done_without_change(writer, space)
     if command.member:
-        if len(user.groups) >= USER_GROUPS_MAX:
-            return refused(
-                "LimitExceeded", f"the user {user.name!r} is in {USER_GROUPS_MAX} groups, which is the limit"
-            )
+        if len(user.groups) >= (most := limits_at_level(writer.state.level).user_groups):
+            return refused("LimitExceeded", f"the user {user.name!r} is in {most} groups, which is the limit")
         writer.rows.insert(row_key, b"")
         groups = (*user.groups, group.group_id)
     elif group.group_id not in user.groups:

@@ -16,7 +16,6 @@ from metaraft.protocol.iam.commands import (
     SetInlinePolicy,
 )
 from metaraft.protocol.iam.model import (
-    ATTACHED_POLICIES_MAX,
     AWS_ACCOUNT,
     INLINE_CHARACTERS_MAX,
     NAME_CHARACTERS_MAX,
@@ -27,6 +26,7 @@ from metaraft.protocol.iam.model import (
     ManagedPolicy,
     PolicyVersion,
 )
+from metaraft.protocol.level_limits import limits_at_level
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     Identity,
@@ -114,7 +114,7 @@ def attach_policy(writer: Writer, space: int, command: AttachPolicy) -> Result:
         return done_without_change(writer, space)
     if not command.attached and policy.policy_id not in before:
         return refused("NoSuchEntity", f"the policy {policy.name!r} is not attached to {identity.name!r}")
-    if command.attached and len(before) >= ATTACHED_POLICIES_MAX:
+    if command.attached and len(before) >= limits_at_level(writer.state.level).attached_policies:
         return refused("LimitExceeded", f"{identity.name!r} has {len(before)} attached policies, which is the limit")
     after = (*before, policy.policy_id) if command.attached else tuple(one for one in before if one != policy.policy_id)
     put_entity(writer, msgspec.structs.replace(identity, attached=after))

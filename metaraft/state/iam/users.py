@@ -8,7 +8,8 @@ that id as their owner.
 import msgspec
 
 from metaraft.protocol.iam.commands import AddUser, CreateUser, JoinAccount, RemoveUser
-from metaraft.protocol.iam.model import NAME_CHARACTERS_MAX, Entity, User
+from metaraft.protocol.iam.model import Entity, User
+from metaraft.protocol.level_limits import limits_at_level
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
@@ -42,10 +43,6 @@ from metaraft.state.iam.writer import (
     update_entity_count,
 )
 
-USERS_MAX = 10_000
-"""The maximum number of users in a cluster. It is a constant, because configuration must not affect how log entries are
-applied."""
-
 DISPLAY_NAME_BYTES_MAX = 256
 EMAIL_BYTES_MAX = 254
 """The maximum length of an email address. RFC 5321, 4.5.3.1.3, allows 256 octets including the angle brackets."""
@@ -55,7 +52,7 @@ _IAM_ERROR_CODES = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity",
 
 def _invalid_user_reason(writer: Writer, user: User) -> str | None:
     reason = (
-        invalid_name("a user's name", user.name, 1, NAME_CHARACTERS_MAX["user"])
+        invalid_name("a user's name", user.name, 1, limits_at_level(writer.state.level).user_name_characters)
         or invalid_name("a canonical id", user.canonical_id, 1, NAME_BYTES_MAX)
         or invalid_name("a display name", user.display_name, 0, DISPLAY_NAME_BYTES_MAX)
         or invalid_name("an email address", user.email, 0, EMAIL_BYTES_MAX)
@@ -111,9 +108,9 @@ def _check_new_user(writer: Writer, user: User, reason: str | None) -> Failed | 
 
 def _check_user_limit(writer: Writer) -> Failed | None:
     users = writer.state.users
-    if users < USERS_MAX:
+    if users < (most := limits_at_level(writer.state.level).users):
         return None
-    return refused("TooManyUsers", f"there are {users} users; at most {USERS_MAX} are possible")
+    return refused("TooManyUsers", f"there are {users} users; at most {most} are possible")
 
 
 def _insert_user(writer: Writer, user: User) -> None:

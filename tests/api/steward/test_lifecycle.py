@@ -57,6 +57,14 @@ async def test_a_version_is_compared_only_with_the_rules_for_its_tags(monkeypatc
     assert len(compared) == 3
 
 
+async def test_a_rule_may_keep_over_a_hundred_noncurrent_versions():
+    site = ExpiringBucket("enabled")
+    for _ in range(105):
+        site.do(put("k"))
+    site.rules({"NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 101}})
+    assert len(await site.work(3)) == 102
+
+
 async def test_a_date_in_the_past_applies_at_once_and_keeps_applying():
     site = ExpiringBucket()
     site.fill(2)

@@ -7,12 +7,12 @@ from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
 from metaraft.protocol.conditions import ConditionTarget, check_condition
+from metaraft.protocol.level_limits import BUCKETS_MAX
 from metaraft.protocol.model import Bucket, DeleteMarker, ErasureCoded, Inline, Parts, Replicated, Usage, Version
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, GetUsage, UsageFound
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import BucketDone, Failed, ObjectDone
 from metaraft.rows.schema import Kind, owner_usage_key
-from metaraft.state.buckets import BUCKETS_MAX
 from tests.metaraft.metadata import (
     COPIES,
     START_MS,

@@ -26,8 +26,8 @@ from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.feed import Change, ChangeKind, Subscriber
 from metaraft.protocol.targets import MessageFormat, Target
 
-RULES_MAX = 100
-"""The maximum number of notification rules per bucket, as in S3."""
+RULES_MAX, MINIO_RULES_MAX = 100, 1000
+"""The maximum number of notification rules per bucket: as in S3, and if all rules have MinIO's ARNs."""
 
 ID_CHARACTERS_MAX = 255
 
@@ -151,19 +151,19 @@ def check_rules(rules: Sequence[Rule]) -> None:
 
     Raises Refused (InvalidArgument), with S3's message where S3 has one.
     """
-    if len(rules) > RULES_MAX:
-        raise invalid_rule_error(
-            f"A bucket can have at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id
-        )
+    if len(rules) > (most := MINIO_RULES_MAX if all(rule.is_for_minio for rule in rules) else RULES_MAX):
+        raise invalid_rule_error(f"A bucket can have at most {most} notification configurations", "Id", rules[most].id)
+    ids, by_effect = set[str](), dict[object, Rule]()
     for rule in rules:
         _check_rule(rule)
-    for first, second in combinations(rules, 2):
-        if first.id == second.id:
-            raise invalid_rule_error("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
-        if first.is_for_minio or second.is_for_minio:
-            if len({(one.target, frozenset(one.events), one.prefix, one.suffix) for one in (first, second)}) == 1:
-                raise invalid_rule_error(_DUPLICATE_RULE_MESSAGE, "Id", f"{first.id}, {second.id}")
-        elif first.target == second.target and _rules_overlap(first, second):
+        if rule.id in ids:
+            raise invalid_rule_error("Same ID used for multiple configurations. IDs must be unique.", "Id", rule.id)
+        ids.add(rule.id)
+        same = by_effect.setdefault((rule.target, frozenset(rule.events), rule.prefix, rule.suffix), rule)
+        if same is not rule and (same.is_for_minio or rule.is_for_minio):
+            raise invalid_rule_error(_DUPLICATE_RULE_MESSAGE, "Id", f"{same.id}, {rule.id}")
+    for first, second in combinations((rule for rule in rules if not rule.is_for_minio), 2):
+        if first.target == second.target and _rules_overlap(first, second):
             message = (
                 "Configurations overlap. Configurations on the same bucket cannot share a common event type."
                 if not first.filters and not second.filters

@@ -19,7 +19,8 @@ from api.core.operations.lifecycle.minio_rules import to_s3_rule
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
-from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX
+from metaraft.protocol.commands.lifecycle import COLDNESS
+from metaraft.protocol.level_limits import RAISED_LIMITS
 
 RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
@@ -109,6 +110,12 @@ class Rule(_Element, frozen=True, kw_only=True):
         one = self.filter or Filter(self.prefix)
         tags = () if one.tag is None else (one.tag,)
         return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)
+
+    @property
+    def kept_versions_max(self) -> int:
+        """The largest number of noncurrent versions that an action of this rule skips."""
+        actions = (self.noncurrent_version_expiration, *self.noncurrent_version_transitions)
+        return max((one.newer_noncurrent_versions or 0 for one in actions if one), default=0)
 
     @property
     def transition_classes(self) -> list[str]:
@@ -213,7 +220,7 @@ class _RuleValidator:
             action = "NoncurrentVersionExpiration"
             self._check_positive_integer("NoncurrentDays", action, noncurrent.noncurrent_days)
             self._check_positive_integer(
-                "NewerNoncurrentVersions", action, noncurrent.newer_noncurrent_versions, NEWER_VERSIONS_MAX
+                "NewerNoncurrentVersions", action, noncurrent.newer_noncurrent_versions, RAISED_LIMITS.newer_versions
             )
         if uploads is not None:
             self._check_positive_integer(
@@ -259,7 +266,7 @@ class _RuleValidator:
         expiration = self._rule.noncurrent_version_expiration or NoncurrentExpiration()
         for one in transitions:
             self._check_positive_integer(
-                "NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX
+                "NewerNoncurrentVersions", action, one.newer_noncurrent_versions, RAISED_LIMITS.newer_versions
             )
         days = [(one.storage_class, one.noncurrent_days) for one in transitions]
         self._check_transition_days("NoncurrentDays", action, days)

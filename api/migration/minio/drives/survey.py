@@ -14,7 +14,10 @@ from typing import Literal, NamedTuple
 
 from blake3 import blake3
 
+from api.client.s3 import decode_header_value
+from api.core.events.notifications.rules import MINIO_RULES_MAX
 from api.core.operations.names import bucket_name_error
+from api.migration.importing.lifecycle import filter_supported_rules
 from api.migration.importing.listing import Version
 from api.migration.importing.report import ReportedItems
 from api.migration.minio.drives.listed import ListingCache, make_listing_entry
@@ -22,16 +25,20 @@ from api.migration.minio.drives.objects import MinioObject
 from api.migration.minio.drives.stored import StoredKey
 from api.migration.minio.drives.users import list_iam_files, plan_users
 from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
+from api.migration.minio.users.limits import record_expected_refusals
 from api.migration.minio.users.plan import UserPlan
 from api.operator.minio.config.sections import variables_to_sections
 from api.operator.minio.config.settings import openid_settings
 from api.operator.minio.config.variables import MinioVariables
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
-from cluster.errors import Corrupt
-from cluster.limits import KIB, MIB
+from api.protocols.s3.formats.headers import parse_object_metadata
+from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
+from cluster.errors import Corrupt, Refused
+from cluster.limits import KIB, MIB, Limits
 from cluster.linux import IS_LINUX
 from cluster.text import plural_with_commas
 from cluster.volumes import is_on_spinning_drive
+from metaraft.protocol.level_limits import BUCKETS_MAX
 
 _IMPORT_S_PER_OBJECT, _IMPORT_S_PER_BYTE, _IMPORT_S_PER_COMPRESSED_BYTE = 0.002, 10e-9, 200e-9
 """The estimated import time per version, per byte, and additionally per byte that MinIO has compressed.
@@ -48,6 +55,7 @@ _MEASURED_SCAN_S_MIN = 60.0
 _PASSES = 3  # over MinIO's files: the scan, the copy, and the check that they have not changed
 
 _BLOCK_BYTES = 4 * KIB
+_LIMITS = Limits()
 
 
 @dataclass(slots=True)
@@ -186,6 +194,7 @@ def scan_minio_drives(
     if users:
         plan = plan_users(volume, DEFAULT_ROOT)
         found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
+        record_expected_refusals(plan)
         for what, reason in (*plan.losses.items(), *_find_risky_sign_in_settings(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
@@ -234,11 +243,17 @@ def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tup
 
 def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[Version]:
     found.buckets.append(BucketScanTotals(name))
-    if reason := bucket_name_error(name):
+    if reason := bucket_name_error(name, like_minio=True):
         found.losses.add(name, f"the bucket's name is not valid in S3: {reason}")
+    elif len(found.buckets) > BUCKETS_MAX:
+        found.losses.add(name, f"a cluster has at most {BUCKETS_MAX} buckets")
     try:
         settings = volume.bucket_settings(name)
         found.add_to_fingerprint(name, sorted(settings.documents.items()))
+        if rules := settings.documents.get("lifecycle"):
+            found.notes += (f"{name}: {line}" for line in filter_supported_rules(rules)[1])
+        if settings.documents.get("notification", b"").count(b"</QueueConfiguration>") > MINIO_RULES_MAX:
+            found.notes.append(f"{name}: more than {MINIO_RULES_MAX} notification rules cannot be copied")
         if settings.unknown:
             found.losses.add(
                 f"settings of {name}", f"Trilith does not recognize the bucket settings {', '.join(settings.unknown)}"
@@ -277,6 +292,9 @@ def _scan_key(found: DriveScanResult, volume: Volume, bucket: BucketScanTotals, 
             for header in content.headers_left_out:
                 found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
                 stays = True
+            if reason := _why_metadata_is_refused(content):
+                found.losses.add(f"{bucket.name}/{key.name}", reason)
+                stays = True
             contents.append(content)
     found.largest_key = max(found.largest_key, (sum(one.size for one in contents), f"{bucket.name}/{key.name}"))
     for number, content in enumerate(contents):
@@ -290,6 +308,17 @@ def _scan_key(found: DriveScanResult, volume: Volume, bucket: BucketScanTotals, 
             totals.freed_bytes += stored_bytes * len(stored.shards) // (stored.coding.data if stored.coding else 1)
             totals.freed_bytes += 0 if number else _BLOCK_BYTES * len(stored.shards)  # one metadata file per drive
         found.unverified += not (stored.coding or content.has_md5_etag or content.is_verified_on_read)
+
+
+def _why_metadata_is_refused(content: MinioObject) -> str:
+    """Return why a new cluster would refuse the headers or tags of a version, or the empty string. For example, MinIO
+    does not limit the metadata of a form upload."""
+    try:
+        parse_object_metadata({name: decode_header_value(value) for name, value in content.headers().items()}, _LIMITS)
+        check_tags(content.tags, OBJECT_TAGS_MAX)
+    except Refused as error:
+        return error.message
+    return ""
 
 
 def _content_kind(content: MinioObject) -> ContentKind:

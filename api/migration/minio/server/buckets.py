@@ -41,7 +41,7 @@ def default_buckets(variables: MinioVariables) -> dict[str, str]:
                 f"MINIO_DEFAULT_BUCKETS has an unknown mode in {item!r}; the valid modes are "
                 f"{', '.join(ANONYMOUS_MODES)}",
             )
-        found[check_bucket_name(name)] = mode or "none"
+        found[check_bucket_name(name, like_minio=True)] = mode or "none"
     return found
 
 

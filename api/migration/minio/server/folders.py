@@ -178,7 +178,11 @@ def find_subfolders_not_made_by_cluster(config: Config, folders: Sequence[Path])
         for one in sorted(folder.glob("*/")):
             if _CLUSTER_SUBFOLDER_NAME.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
                 continue
-            if bucket_name_error(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
+            if (
+                bucket_name_error(one.name, like_minio=True) is None
+                and os.access(one, os.R_OK)
+                and not any(one.iterdir())
+            ):
                 empty.append(one)
             elif one != folder / config.audit.directory:
                 others.append(one)

@@ -64,7 +64,7 @@ class UserImporter:
                     plan.withhold_access_keys([name], "was not imported")
             for name, group in self._export.groups.items():
                 if not self._try_create_iam_item(f"group {name}", partial(self._create_group, name)):
-                    self._handle_missing_membership(name, group.members or ())
+                    self._plan.record_missing_membership(name, group.members or ())
             self._create_external_identities()
             for name, key in plan.keys.items():
                 self._try_create_iam_item(f"key {name}", partial(self._create_access_key, name, key))
@@ -142,7 +142,7 @@ class UserImporter:
     def _has_other_policies(self, kind: str, name: str, expected: Sequence[str]) -> bool:
         which = {f"{kind}Name": name}
         attached = xml.required_child(
-            self._call_iam_action(f"ListAttached{kind}Policies", **which), "AttachedPolicies"
+            self._call_iam_action(f"ListAttached{kind}Policies", MaxItems="1000", **which), "AttachedPolicies"
         ).children
         inline = xml.required_child(self._call_iam_action(f"List{kind}Policies", **which), "PolicyNames").children
         names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
@@ -178,7 +178,7 @@ class UserImporter:
         for member in members:
             add = partial(self._call_iam_action, "AddUserToGroup", GroupName=name, UserName=member)
             if not self._try_create_iam_item(f"member {member} of group {name}", add):
-                self._handle_missing_membership(name, [member])
+                self._plan.record_missing_membership(name, [member])
         self._attach_policies("Group", name, self._export.group_policies.get(name, ()), members)
 
     def _create_external_identities(self) -> None:
@@ -223,13 +223,6 @@ class UserImporter:
             remedy = f"to enable it, run `mc admin {kind.lower()} enable`"
             self._plan.losses[f"permissions of {what}"] = (
                 f"it was imported as disabled, because a policy that may contain a Deny is missing; {remedy}"
-            )
-
-    def _handle_missing_membership(self, name: str, members: Sequence[str]) -> None:
-        self._plan.record_missing_policies(members, self._export.group_policies.get(name, ()))
-        if self._export.groups[name].status != "enabled":
-            self._plan.withhold_access_keys(
-                members, f"would have more permissions without membership in the disabled group {name}"
             )
 
     def _attach_policies(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:

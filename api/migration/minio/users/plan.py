@@ -13,7 +13,7 @@ import contextlib
 import json
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -153,6 +153,14 @@ class UserPlan:
                 self.withhold_access_keys(
                     users, f"would have more permissions without the policy {policy}, which is missing"
                 )
+
+    def record_missing_membership(self, name: str, members: Sequence[str]) -> None:
+        """Record that these users will not be members of the group `name`."""
+        self.record_missing_policies(members, self.export.group_policies.get(name, ()))
+        if self.export.groups[name].status != "enabled":
+            self.withhold_access_keys(
+                members, f"would have more permissions without membership in the disabled group {name}"
+            )
 
     def policy_may_contain_deny(self, policy: str) -> bool:
         return f"policy {policy}" in self.export.unreadable or has_deny_statement(self.export.policies.get(policy, {}))

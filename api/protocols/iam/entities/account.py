@@ -4,28 +4,20 @@ from api.protocols.iam.protocol.request import IamRequest, Operations, define_op
 from api.protocols.s3.protocol.xml import element, group
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.iam.model import (
-    ACCOUNT_GROUPS_MAX,
-    ACCOUNT_POLICIES_MAX,
     ACCOUNT_ROLES_MAX,
-    ATTACHED_POLICIES_MAX,
     INLINE_CHARACTERS_MAX,
     POLICY_CHARACTERS_MAX,
     POLICY_VERSIONS_MAX,
     TRUST_POLICY_CHARACTERS_MAX,
-    USER_GROUPS_MAX,
     EntityKind,
 )
 from metaraft.protocol.iam.queries import ListEntities
+from metaraft.protocol.level_limits import limits_at_level
+from metaraft.protocol.queries.chunks import GetSpace
 
 _QUOTAS = {
     "AssumeRolePolicySizeQuota": TRUST_POLICY_CHARACTERS_MAX,
-    "AttachedPoliciesPerGroupQuota": ATTACHED_POLICIES_MAX,
-    "AttachedPoliciesPerRoleQuota": ATTACHED_POLICIES_MAX,
-    "AttachedPoliciesPerUserQuota": ATTACHED_POLICIES_MAX,
     "GroupPolicySizeQuota": INLINE_CHARACTERS_MAX["group"],
-    "GroupsPerUserQuota": USER_GROUPS_MAX,
-    "GroupsQuota": ACCOUNT_GROUPS_MAX,
-    "PoliciesQuota": ACCOUNT_POLICIES_MAX,
     "PolicySizeQuota": POLICY_CHARACTERS_MAX,
     "RolePolicySizeQuota": INLINE_CHARACTERS_MAX["role"],
     "RolesQuota": ACCOUNT_ROLES_MAX,
@@ -39,7 +31,10 @@ async def get_account_summary(request: IamRequest) -> str:
     await request.authorize_arn()
     kinds: dict[str, EntityKind] = {"Users": "user", "Groups": "group", "Roles": "role", "Policies": "policy"}
     counts = {name: await _count_entities(request, kind) for name, kind in kinds.items()}
-    entries = sorted({**counts, **_QUOTAS}.items())
+    limits = limits_at_level((await request.read(GetSpace())).space.level)
+    quotas = {f"AttachedPoliciesPer{kind}Quota": limits.attached_policies for kind in ("Group", "Role", "User")}
+    quotas |= {"GroupsPerUserQuota": limits.user_groups, "GroupsQuota": limits.groups, "PoliciesQuota": limits.policies}
+    entries = sorted({**counts, **quotas, **_QUOTAS}.items())
     shown = [group("entry", element("key", name), element("value", value)) for name, value in entries]
     return group("SummaryMap", *shown)
 

@@ -34,7 +34,7 @@ EMPTY_SHA256 = new_sha256().hexdigest()
 
 _TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _DATE = re.compile(r"[0-9]{8}")
-_UTC = re.compile(r"([+-]0000|UTC)$")
+_ZONE = re.compile(r"(?:([+-])([01][0-9]|2[0-3])([0-5][0-9])|UTC)$")
 _SIGNED_HEADERS = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+(;[a-z0-9!#$%&'*+.^_`|~-]+)*")
 _KEYS_MAX = 1024
 _BLOCK_BYTES = new_sha256().block_size
@@ -241,13 +241,15 @@ def format_timestamp(seconds: float) -> str:
 
 
 def parse_time(text: str) -> float | None:
-    """Convert a Date header or a `yyyymmddThhmmssZ` timestamp to Unix seconds, or return None if it is neither. `+0000`
-    is accepted for GMT (RFC 5322)."""
+    """Convert a Date header or a `yyyymmddThhmmssZ` timestamp to Unix seconds, or return None if it is neither. The
+    date may have an offset such as `+0100` in place of GMT (RFC 5322), as `date -R` prints it."""
     signed_at = parse_timestamp(text)
     if signed_at is not None:
         return signed_at
-    milliseconds = parse_date_ms(_UTC.sub("GMT", text.strip()))
-    return None if milliseconds is None else milliseconds / 1000
+    zone = _ZONE.search(text := text.strip())
+    offset_s = int(f"{zone[1]}1") * (3600 * int(zone[2]) + 60 * int(zone[3])) if zone and zone[1] else 0
+    milliseconds = parse_date_ms(_ZONE.sub("GMT", text))
+    return None if milliseconds is None else milliseconds / 1000 - offset_s
 
 
 def format_error_time(seconds: float) -> str:

@@ -14,6 +14,7 @@ from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
+from cluster.limits import MIB
 
 _ROOT = "NotificationConfiguration"
 _SKIP_VALIDATION_HEADER = "x-amz-skip-destination-validation"
@@ -43,7 +44,7 @@ class NotificationHandlers:
         skip = request.headers.get(_SKIP_VALIDATION_HEADER, "false")
         if skip.lower() not in ("true", "false"):
             raise invalid_rule_error(f"{_SKIP_VALIDATION_HEADER} must be true or false", _SKIP_VALIDATION_HEADER, skip)
-        rules = list(_parse_rules(await read_document(request, _ROOT)))
+        rules = list(_parse_rules(await read_document(request, _ROOT, bytes_max=MIB)))
         await self.notifications.put(request.bucket, rules, request.call, test=skip.lower() == "false")
         return empty_response()
 

@@ -91,10 +91,11 @@ def _parse_range(header: str, size: int) -> Span:
         )
     first, last = int(match[1]), int(match[2])
     if not first <= last < size:
+        beyond = {"starts_after_end": "true"} if size <= first <= last else {}
         raise Refused(
             "InvalidRange",
             f"Range specified is not valid for source object of size: {size}",
-            detail={"RangeRequested": header, "ActualObjectSize": str(size)},
+            detail={"RangeRequested": header, "ActualObjectSize": str(size), **beyond},
         )
     return Span(first, last + 1)
 

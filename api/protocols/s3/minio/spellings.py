@@ -1,5 +1,5 @@
 """Normalizes the non-standard request forms that MinIO accepts. This runs after authentication and before
-authorization. Does no I/O."""
+authorization. Also translates the errors for which MinIO's clients expect other codes. Does no I/O."""
 
 from collections.abc import Callable
 from copy import replace
@@ -13,8 +13,10 @@ from api.protocols.s3.protocol.checksums import HEADERS
 from api.protocols.s3.protocol.minio_values import normalize_etag, normalize_number
 from api.protocols.s3.protocol.routing import is_application_parameter
 from api.runtime.http.messages import Request
+from api.runtime.http.tags import OBJECT_TAGS_MAX
 from api.runtime.http.version_ids import selector_version_id
-from cluster.limits import LIST_LIMIT_MAX
+from cluster.errors import Refused, TrilithError
+from cluster.limits import UPLOAD_PARTS_MAX
 
 _LIMITS = frozenset({"max-keys", "max-parts", "max-uploads"})
 _NUMBERS = _LIMITS | {"partNumber", "part-number-marker"}
@@ -47,11 +49,23 @@ def normalize_minio_request(
     return request, key if key is None or REPLICA in request.headers else key.lstrip(b"/"), query
 
 
+def translate_error_like_minio(error: TrilithError, operation: str) -> TrilithError:
+    """Return the error with MinIO's code, if clients or test suites depend on that code."""
+    detail = error.detail or {}
+    if error.code == "InvalidTag" and detail.get("tags_max") == str(OBJECT_TAGS_MAX):
+        return Refused("BadRequest", error.message)
+    if error.code == "InvalidRange" and operation == "UploadPartCopy" and "starts_after_end" not in detail:
+        return Refused("InvalidArgument", error.message)
+    if error.code == "AccessControlListNotSupported" and operation in ("PutObjectAcl", "PutBucketAcl"):
+        return Refused("NotImplemented", error.message)  # Mastodon and Discourse continue only after this code
+    return error
+
+
 def _normalize_parameter(name: str, value: str) -> str:
     if name in _NUMBERS:
         value = normalize_number(value)
-        is_large = name in _LIMITS and value.isascii() and value.isdigit() and len(value) > len(str(LIST_LIMIT_MAX))
-        return str(LIST_LIMIT_MAX) if is_large else value
+        is_large = name in _LIMITS and value.isascii() and value.isdigit() and len(value) > len(str(UPLOAD_PARTS_MAX))
+        return str(UPLOAD_PARTS_MAX) if is_large else value
     return value.lower()
 
 

@@ -21,6 +21,7 @@ from api.core.encryption.headers import (
     parse_encryption_headers,
 )
 from api.core.operations.buckets import Buckets
+from api.core.operations.large_puts import LargePuts
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.objects import Objects
 from api.core.operations.values import MetadataChanges, NewObject, ObjectToCopy, WriteResult
@@ -73,6 +74,7 @@ class CopyHandler:
     limits: Limits
     long_responses: SlowOperationResponder
     lifecycles: Lifecycles
+    large_puts: LargePuts
 
     async def put(self, request: S3Request) -> Response:
         refuse_version_id(request.query)
@@ -108,6 +110,7 @@ class CopyHandler:
                 algorithm=algorithm,
                 require_tags=partial(self.authorizer.authorize_tag_copy, *names, request.call, request.context),
                 source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
+                large_puts=self.large_puts if request.like_minio else None,
             )
         except Refused as error:
             if not request.like_minio:
@@ -136,8 +139,9 @@ class CopyHandler:
             found = await self.objects.find(source.bucket, source.key, request.call, version=source.version)
         except Refused:
             return {}
-        if found.version.size > self.limits.put_bytes_max:
-            raise source_too_large_error(self.limits.put_bytes_max)
+        bytes_max = self.large_puts.bytes_max if request.like_minio else self.limits.put_bytes_max
+        if found.version.size > bytes_max:
+            raise source_too_large_error(bytes_max)
         return found.version.tags
 
     async def _reject_unchanged_self_copy(self, source: ObjectToCopy, request: S3Request) -> None:

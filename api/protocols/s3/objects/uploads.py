@@ -5,7 +5,7 @@ upload'.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from api.core.encryption.headers import (
     encryption_headers,
@@ -159,6 +159,9 @@ class UploadHandlers:
         """Handle ListParts."""
         upload = parse_upload_id(request.query["uploadId"])
         page = parse_list_parameters(request.query, "max-parts").with_xml_safe_text()
+        if request.like_minio:  # MinIO lists all parts at once, so its applications may not ask for a second page
+            limit = parse_integer(request.query, "max-parts", UPLOAD_PARTS_MAX)
+            page = replace(page, limit=min(limit, UPLOAD_PARTS_MAX))
         after = parse_integer(request.query, "part-number-marker", 0)
         if page.limit:
             listed = await self.reads.list_parts(request.bucket, request.key, upload, after, page.limit, request.call)

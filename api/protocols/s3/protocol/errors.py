@@ -218,7 +218,8 @@ def error_response(
     named = [(_DETAIL_ELEMENTS.get(name, name), _PREFIXES.get(name, "") + value) for name, value in detail.items()]
     elements = [
         xml.element("Code", code),
-        xml.element("Message", xml.replace_invalid_characters(s3_error_message(error))),
+        # Quotes stay plain, as in S3, because some clients search the raw response for a message.
+        xml.element("Message", xml.replace_invalid_characters(s3_error_message(error))).replace("&quot;", '"'),
         *(xml.element(name, xml.replace_invalid_characters(value)) for name, value in named if name[:1].isupper()),
         xml.element("Resource", resource),
         xml.element("RequestId", request_id),

@@ -184,7 +184,7 @@ def test_a_repeated_list_header_is_joined_and_a_repeated_single_one_refused() ->
     with pytest.raises(Refused, match="range"):
         parse_headers([(b"range", b"bytes=0-1"), (b"range", b"bytes=2-3")])
     with pytest.raises(Refused, match="UTF-8"):
-        parse_headers([(b"x-amz-meta-a", b"\xff")])
+        parse_headers([(b"x-amz-tagging", b"\xff")])
 
 
 def test_only_headers_that_are_used_must_be_text() -> None:
@@ -198,8 +198,12 @@ def test_only_headers_that_are_used_must_be_text() -> None:
         COPY_SOURCE,
         "x-metadata-directive",
     ):
+        header = name.replace("*", "a").encode(), b"\xe9"
+        if name.startswith(("content-disposition", "content-type", "x-amz-meta-")):
+            assert [*parse_headers([header]).values()] == ["é"]
+            continue
         with pytest.raises(Refused, match="UTF-8"):
-            parse_headers([(name.replace("*", "a").encode(), b"\xe9")])
+            parse_headers([header])
     for name in ("user-agent", "referer", "cookie", "x-forwarded-user"):
         assert parse_headers([(name.encode(), b"\xe9")]) == {name: "é"}
 

@@ -39,7 +39,7 @@ IMPOSSIBLE = {
     '[user.ann]\ngroups = ["nogroup"]': "nogroup",
     '[user.bob]\nrights = { fotos = ["read"] }': "fotos",
     '[user.carl]\nquota = "1G"': "user.carl.quota: ",
-    '[key.short]\nuser = "app"\nsecret = "sesame"': "8 to 128",
+    '[key.short]\nuser = "app"\nsecret = "sesame"': "at least 8",
     '[key.unlimited]\nuser = "app"\nsecret = "open-sesame"\nrights = {}': "specify at least one bucket",
     """[policy.twice]\ndocument = '{"Statement": [], "Statement": []}'""": "given twice",
     '[target.ftp]\nurl = "ftp://ann:sesame@127.0.0.1"': "URL must begin with",

@@ -126,7 +126,7 @@ async def test_invalid_requests_get_the_documented_errors() -> None:
         )
         await iam.refused("InvalidAction", "create_login_profile", 400, UserName="ann", Password="p")
         summary = (await iam.get_account_summary())["SummaryMap"]
-        assert (summary["Users"], summary["Roles"], summary["GroupsPerUserQuota"]) == (1, 0, 10)
+        assert (summary["Users"], summary["Roles"], summary["GroupsPerUserQuota"]) == (1, 0, 1000)
         assert (await iam.list_account_aliases())["AccountAliases"] == []
 
 

@@ -251,8 +251,10 @@ async def test_s24_headers_that_are_not_utf_8_are_refused_before_the_dialect() -
     async with running_cluster(members=1) as cluster:  # LMDB has limits that rows in memory do not have
         for name in (*UNDERSTOOD, *COMMON_HEADERS, *REFUSED):
             answer = await cluster.call("GET", "/default/key", None, {name: "\udcff\udcfe"}, key=None)
-            assert (answer.status, answer.headers["content-type"]) == (400, "application/xml"), name
-            assert xml.parse(answer.body, "Error").value("Code") == "InvalidArgument"
+            may_be_latin_1 = name.startswith(("content-disposition", "content-type", "x-amz-meta-"))
+            status, code = (403, "AccessDenied") if may_be_latin_1 else (400, "InvalidArgument")
+            assert (answer.status, answer.headers["content-type"]) == (status, "application/xml"), name
+            assert xml.parse(answer.body, "Error").value("Code") == code
 
 
 PATHS = (

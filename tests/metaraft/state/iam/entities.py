@@ -4,6 +4,7 @@ from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
+from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
 
 ACCOUNT = "id-ann"
@@ -27,10 +28,10 @@ def policy(name: str, document: str = "", account: str = ACCOUNT) -> CreatePolic
     return CreatePolicy(ManagedPolicy(f"P-{account}-{name}", account, name), document or f"document of {name}")
 
 
-def with_account() -> Metadata:
+def with_account(level: int = LEVEL) -> Metadata:
     """The account of ann with the IAM users ben and carl, the groups dev and ops, the role web and the policies read
     and write. Each user has a key, as AKann."""
-    metadata = Metadata()
+    metadata = Metadata(level)
     done(metadata, AddUser(User("ann", ACCOUNT, "Ann", "ann@example.org"), AccessKey("AKann", "ann", b"sealed")))
     for name in ("ben", "carl"):
         done(metadata, CreateUser(User(name, f"U-{name}", "", "", account=ACCOUNT)))

@@ -97,7 +97,7 @@ def test_a_user_keeps_keys_groups_and_policies_when_it_is_renamed() -> None:
     assert (key.key.user, key.user.name) == ("bert", "bert")
     assert metadata.code(RenameEntity(entity("user", "bert"), name="carl")) == "EntityAlreadyExists"
     assert metadata.code(RenameEntity(entity("user", "bert"), name="ann")) == "EntityAlreadyExists"
-    assert metadata.code(RenameEntity(entity("user", "bert"), name="n" * 65)) == "BadEntity"
+    assert metadata.code(RenameEntity(entity("user", "bert"), name="n" * 129)) == "BadEntity"
 
 
 def test_a_root_user_can_be_renamed_and_keeps_its_account() -> None:
@@ -252,10 +252,22 @@ def test_invalid_and_taken_names_are_refused(command: Command, code: str) -> Non
 
 
 def test_the_number_of_groups_of_an_account_and_of_a_user_is_limited() -> None:
-    metadata = with_account()
+    metadata = with_account(level=6)
     for number in range(298):
         metadata.do(CreateGroup(Group(f"G{number}", ACCOUNT, f"g{number}")))
     assert metadata.code(CreateGroup(Group("more", ACCOUNT, "more"))) == "LimitExceeded"
     for number in range(10):
         done(metadata, SetMembership(ACCOUNT, f"g{number}", "ben"))
     assert metadata.code(SetMembership(ACCOUNT, "dev", "ben")) == "LimitExceeded"
+
+
+def test_level_7_allows_more_groups_and_longer_user_names() -> None:
+    metadata, user = with_account(level=7), CreateUser(User("u" * 128, "U-long", "", "", account=ACCOUNT))
+    for number in range(301):
+        done(
+            metadata,
+            CreateGroup(Group(f"G{number}", ACCOUNT, f"g{number}")),
+            SetMembership(ACCOUNT, f"g{number}", "ben"),
+        )
+    done(metadata, user)
+    assert with_account(level=6).code(user) == "BadEntity"

@@ -151,11 +151,21 @@ def test_a_boundary_is_replaced_and_removed() -> None:
     assert metadata.code(SetBoundary(DEV, WRITE)) == "BadEntity"
 
 
-def test_attached_policies_are_limited_and_attached_once() -> None:
+def test_an_identity_whose_policies_exceed_one_response_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:
     metadata = with_account()
-    done(metadata, *(policy(f"p{number}") for number in range(11)))
-    done(metadata, *(AttachPolicy(BEN, entity("policy", f"p{number}")) for number in range(10)))
-    assert metadata.code(AttachPolicy(BEN, entity("policy", "p10"))) == "LimitExceeded"
+    monkeypatch.setattr("metaraft.query.identities.IDENTITY_BYTES_MAX", 1000)
+    done(metadata, AttachPolicy(BEN, READ))
+    assert len(metadata.ask(GetIdentity("AKben")).policies) == 1
+    done(metadata, AttachPolicy(BEN, WRITE))
+    assert metadata.ask(GetIdentity("AKben")).code == "AccessDenied"
+
+
+@pytest.mark.parametrize(("level", "most"), [(6, 10), pytest.param(7, 1000, marks=pytest.mark.slow)])
+def test_attached_policies_are_limited_and_attached_once(level: int, most: int) -> None:
+    metadata = with_account(level)
+    done(metadata, *(policy(f"p{number}") for number in range(most + 1)))
+    done(metadata, *(AttachPolicy(BEN, entity("policy", f"p{number}")) for number in range(most)))
+    assert metadata.code(AttachPolicy(BEN, entity("policy", f"p{most}"))) == "LimitExceeded"
     done(metadata, AttachPolicy(BEN, entity("policy", "p9")))
     done(metadata, AttachPolicy(BEN, entity("policy", "p9"), attached=False))
     assert metadata.code(AttachPolicy(BEN, entity("policy", "p9"), attached=False)) == "NoSuchEntity"

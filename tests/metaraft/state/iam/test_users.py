@@ -9,10 +9,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
 from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.level_limits import INITIAL_LIMITS, RAISED_LIMITS
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound
 from metaraft.rows.schema import Kind
-from metaraft.state.iam.access_keys import USER_KEYS_MAX
-from metaraft.state.iam.users import USERS_MAX
 from tests.examples import examples
 from tests.metaraft.metadata import START_MS, Metadata, envelope, error_code
 
@@ -89,8 +88,8 @@ def test_creation_times_are_state_time() -> None:
         (RemoveAccessKey(""), "NoSuchAccessKey"),
         (RemoveAccessKey("k" * 5000), "NoSuchAccessKey"),
         (add(""), "BadUser"),
-        (add("n" * 65), "BadUser"),
-        (add("é" * 33), "BadUser"),
+        (add("n" * 129), "BadUser"),
+        (add("é" * 65), "BadUser"),
         (add("a\0b"), "BadUser"),
         (add("bob", canonical_id="c" * 256), "BadUser"),
         (add("bob", canonical_id="c\0"), "BadUser"),
@@ -155,9 +154,10 @@ def test_users_whose_names_share_a_prefix_have_separate_keys() -> None:
     assert listed(metadata, ListUsers())[0] == [("ann.", ["AKann."]), ("anna", ["AKanna"])]
 
 
+@pytest.mark.slow
 def test_the_number_of_keys_of_a_user_is_limited() -> None:
     metadata = with_users("ann", "bob")
-    for number in range(USER_KEYS_MAX - 1):
+    for number in range(RAISED_LIMITS.user_keys - 1):
         metadata.do(AddAccessKey(key(f"AK{number}", "ann")))
     assert metadata.code(AddAccessKey(key("more", "ann"))) == "TooManyKeys"
     assert isinstance(metadata.do(AddAccessKey(key("more", "bob"))), Done)
@@ -167,8 +167,8 @@ def test_the_number_of_keys_of_a_user_is_limited() -> None:
 
 @pytest.mark.exhaustive
 def test_the_number_of_users_is_limited_also_after_a_restart() -> None:
-    metadata = Metadata()
-    commands = [add(f"u{number}") for number in range(USERS_MAX)]
+    metadata = Metadata(level=6)
+    commands = [add(f"u{number}") for number in range(INITIAL_LIMITS.users)]
     metadata.enter([envelope(command, metadata.next_key(), START_MS + 1000) for command in commands])
     metadata.restart()
     assert metadata.code(add("more")) == "TooManyUsers"

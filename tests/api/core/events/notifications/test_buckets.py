@@ -66,6 +66,14 @@ async def test_rules_are_read_back_as_written_and_a_refusal_changes_nothing():
         await site.trilith("target", "remove", "hook")
 
 
+async def test_rules_with_minios_arns_may_exceed_the_limit_of_s3():
+    async with running_site(steward=False) as site:
+        await site.trilith("target", "add", "hook", site.inbox.url)
+        rules = "".join(rule("arn:minio:sqs::hook:webhook", name=f"{n}", prefix=f"{n}/") for n in range(101))
+        assert (await site.s3("PUT", PATH, configuration(rules))).status == 200
+        assert inner(await site.s3("GET", PATH)) == rules
+
+
 async def test_a_client_can_skip_the_test_of_a_target():
     async with running_site(steward=False) as site:
         await site.trilith("target", "add", "hook", site.inbox.url)

@@ -14,6 +14,7 @@ from api.migration.minio.drives.volume import Volume
 from api.migration.minio.takeover.plan import require_no_objects_in_other_cluster
 from cluster.errors import Refused
 from cluster.local.takeover import refuse_minio_data
+from metaraft.protocol.level_limits import RAISED_LIMITS
 from tests.api.refusals import raises_code
 from tests.minio_volumes.plain_files import write
 
@@ -152,3 +153,26 @@ def test_a_takeover_is_refused_after_a_move_whose_cluster_is_missing(tmp_path):
     write(tmp_path / ".minio.sys/moved-to-trilith.json", b"{}")
     with raises_code(Refused, "FolderNotEmpty"):
         require_no_objects_in_other_cluster([tmp_path])
+
+
+def test_the_plan_lists_what_the_new_cluster_would_refuse(volume, tmp_path, monkeypatch):
+    limits = RAISED_LIMITS._replace(attached_policies=2, user_groups=1, user_keys=1)
+    monkeypatch.setattr("api.migration.minio.users.limits.RAISED_LIMITS", limits)
+    monkeypatch.setattr("api.migration.minio.drives.survey.BUCKETS_MAX", 1)
+    denying = READING | {"Statement": [READING["Statement"][0] | {"Effect": "Deny"}]}
+    files = {f"users/{name}/identity.json": user() for name in ("Ann", "ann", "bob", "carl")} | {
+        "policies/no reading/policy.json": {"Version": 1, "Policy": denying},
+        "policydb/users/bob.json": {"policy": "readonly,writeonly,readwrite"},
+        "policydb/users/carl.json": {"policy": "readwrite,no reading"},
+        "groups/one/members.json": {"members": ["bob"]},
+        "groups/two/members.json": {"members": ["bob"]},
+        "service-accounts/app/identity.json": key("bob"),
+    }
+    for name, size in (("first/large", 3000), ("second/small", 2000)):
+        write(tmp_path / name, b"x")
+        described = {"version": "1.0.2", "meta": {"X-Amz-Meta-A": "v" * size}}
+        write(tmp_path / ".minio.sys/buckets" / name / "fs.json", json.dumps(described).encode())
+    assert {*scan_minio_drives(volume(files)).losses.first} == {
+        *("first/large", "second", "user ann", "policy readwrite of user bob", "member bob of group two", "key app"),
+        *("policy no reading", "policy no reading of user carl", "key carl"),
+    }

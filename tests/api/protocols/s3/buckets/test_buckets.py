@@ -5,8 +5,8 @@ import pytest
 from api.core.access.principal import ANONYMOUS
 from api.protocols.s3.buckets.buckets import BUCKETS_LISTED_MAX
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.level_limits import BUCKETS_MAX
 from metaraft.protocol.model import Replicated
-from metaraft.state.buckets import BUCKETS_MAX
 from tests.api.protocols.s3.buckets.requests import NAMESPACE, bucket_configuration, list_in_pages
 from tests.api.protocols.s3.dialect_client import ALICE, BOB, ROOT, MemoryDialect
 from tests.metaraft.metadata import START_MS, envelope, key_of, put

@@ -88,7 +88,7 @@ INVALID = {
         document(ALL + ON + DAYS.replace("30", "0")),
         document(ALL + ON + "<Expiration><Date>2030-01-01T00:00:00+01:00</Date></Expiration>"),
         document(ALL + ON + noncurrent("-1")),
-        document(ALL + ON + noncurrent("1", "101")),
+        document(ALL + ON + noncurrent("1", "1001")),
         document(ALL + ON + ABORT.replace("2", "0")),
         document(ALL + ON + move(when="<Days>-1</Days>")),
         document(ALL + ON + move(when=DATE.replace("T00", "T01"))),
