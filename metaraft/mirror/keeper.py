@@ -653,7 +653,7 @@ class MirrorKeeper:
             ):
                 await changed.wait()
             while is_avoiding_drive_access() and drive.is_usable and not self._problem and not changed.is_set():
-                await sleep_while_idle(0)
+                await sleep_while_idle(1)  # a process that is asleep need not be idle
         self._unread.discard(self._drives.pop(drive.folder))
 
     async def _find_resumable_mirrors(self, drive: MirrorDrive, folders: Sequence[MirrorFolder]) -> list[MirrorWriter]:
