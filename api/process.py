@@ -37,7 +37,7 @@ from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.restart_order import HEALTHY_AFTER_S, wait_for_restart_turn
 from api.steward.host_sync.restarts import has_outdated_settings, wait_until_settings_change
-from api.steward.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
+from api.steward.host_sync.sharing import RENEWAL_CHECK_S, CertificateRenewal
 from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
@@ -208,7 +208,7 @@ async def _wait_to_restart_for_new_settings(config: Config, apps: ApiComponents)
 async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, config: Config) -> None:
     await services.start(apps.key_updates.run, apps.nodes.workers)
     log = partial(_log.warning, "certificate_not_renewed")
-    renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
+    renewal = Worker("certificate", CertificateRenewal(config).step, RENEWAL_CHECK_S, log=log)
     services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, apps.nodes.workers)
     for sampler in (apps.traffic, apps.events):
         services.start_soon(sampler.run)

@@ -35,6 +35,7 @@ class StoreMaintenance:
         self._woken = trio.Event()
         self._is_nearly_full = False
         self._became_low = trio.Event()
+        self._has_postponed_work = False
         self._grace_until = trio.current_time() + min(STARTUP_GRACE_S, store.packs.table.trash_s)
 
     async def run(self) -> None:
@@ -49,7 +50,7 @@ class StoreMaintenance:
 
     async def _wait_for_next_round(self) -> None:
         """Wait until maintenance is due again. It is not due while the drive sleeps, unless the drive is low on space
-        or has a pack table to save."""
+        or has a pack table to save, or the startup grace has held back work that is due."""
         while True:
             with trio.move_on_after(MAINTENANCE_INTERVAL_S):
                 await self._became_low.wait()
@@ -58,6 +59,7 @@ class StoreMaintenance:
             if (
                 self._is_nearly_full
                 or self._store.packs.is_pack_table_save_due
+                or (self._has_postponed_work and trio.current_time() >= self._grace_until)
                 or not self._threads.budget.is_drive_asleep
             ):
                 return
@@ -80,7 +82,10 @@ class StoreMaintenance:
 
     async def _empty_trash(self) -> None:
         try:
-            if await self._may_erase_deleted_chunks() and (count := await self._threads.write(self._store.empty_trash)):
+            self._has_postponed_work = False
+            if not await self._may_erase_deleted_chunks():
+                self._has_postponed_work = await self._threads.read(self._store.has_expired_trash)
+            elif count := await self._threads.write(self._store.empty_trash):
                 _log.info("trash_emptied", files=count)
         except Unavailable as error:
             _log.error("trash_not_emptied", reason=error.message)

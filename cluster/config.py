@@ -238,6 +238,12 @@ class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     public: bool = False
 
 
+class ClockConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """With `trust_synchronized`, all downtime counts for retention and expiry once the clock is synchronized."""
+
+    trust_synchronized: bool = False
+
+
 class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Whether members keep mirrors of the metadata on data drives. If disabled, members remove existing mirrors."""
 
@@ -301,6 +307,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     outbound: OutboundConfig = OutboundConfig()
     metrics: MetricsConfig = MetricsConfig()
     mirror: MirrorConfig = MirrorConfig()
+    clock: ClockConfig = ClockConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
     # Omitted from `cluster.toml` when unset, because earlier releases refuse the key `takeover`.

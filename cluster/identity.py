@@ -42,8 +42,9 @@ else:  # imported lazily, because nodes on Unix sockets have no certificates
     serialization = import_lazily("cryptography.hazmat.primitives.serialization")
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
-_CERTIFICATE_LIFETIME = timedelta(days=20 * 365)
-"""The lifetime of certificates. It is long because nodes run for years, and renewals are easily forgotten."""
+_ALWAYS_VALID = datetime(1970, 1, 1, tzinfo=UTC), datetime(2199, 12, 31, tzinfo=UTC)
+"""The validity of the certificates of CAs and nodes. Nothing renews these certificates automatically, so their dates
+must not depend on what the clock showed when they were issued."""
 
 CA_NAME_PREFIX = "Trilith cluster"
 """The prefix of the common name of a cluster's CA. The cluster id follows it."""
@@ -535,10 +536,14 @@ def sign_certificate(
     issuer_key: ec.EllipticCurvePrivateKey,
     *extensions: x509.ExtensionType,
     is_ca: bool = False,
-    valid: timedelta = _CERTIFICATE_LIFETIME,
+    valid: timedelta | None = None,
 ) -> x509.Certificate:
-    """Return a signed certificate for `key` with the given extensions. It passes the strict checks of RFC 5280."""
+    """Return a signed certificate for `key` with the given extensions. It passes the strict checks of RFC 5280.
+
+    With `valid`, it expires after that time, and is backdated by a day to tolerate clock skew.
+    """
     now = datetime.now(UTC)
+    begins, ends = _ALWAYS_VALID if valid is None else (now - timedelta(days=1), now + valid)
     unused = dict.fromkeys(
         (
             "content_commitment",
@@ -557,8 +562,8 @@ def sign_certificate(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=1))  # backdated to tolerate clock skew between hosts
-        .not_valid_after(now + valid)
+        .not_valid_before(begins)
+        .not_valid_after(ends)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

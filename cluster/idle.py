@@ -64,6 +64,7 @@ class _IdleState:
     is_idle: bool = False
     used_at: float = math.inf
     is_asleep: bool = False
+    awake_until: float = -math.inf
     ticking: ParkingLot = field(default_factory=ParkingLot)
     dozing: ParkingLot = field(default_factory=ParkingLot)
 
@@ -111,6 +112,11 @@ def record_drive_use() -> None:
     Other activity, such as a stall of an overloaded machine, must not spin up the drives.
     """
     _process.used_at, _process.is_asleep = math.inf, False  # `run_idle_tracker` replaces inf with the current time
+
+
+def stay_awake() -> None:
+    """Keep this process awake for as long as after midnight, so that it does its postponed work."""
+    _process.awake_until, _process.is_asleep = trio.current_time() + AWAKE_AFTER_MIDNIGHT_S, False
 
 
 def wall_clock_tick_number() -> int:
@@ -175,7 +181,7 @@ async def run_idle_tracker(config: Config) -> None:
             _process.active_at = min(_process.active_at, now)
             was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + IDLE_AFTER_S
             _process.used_at = min(_process.used_at, now)
-            _process.is_asleep = may_drive_spin_down(_process.used_at)
+            _process.is_asleep = now >= _process.awake_until and may_drive_spin_down(_process.used_at)
             if keeps_pages != _process.is_asleep:
                 set_database_pages_locked(keeps_pages := _process.is_asleep)
             if _process.is_idle and not was_idle:

@@ -240,9 +240,10 @@ def _run(start):
         new = open(number, old.mode, encoding=old.encoding, errors=old.errors, closefd=False)  # noqa: SIM115
         vars(sys).update({name: new, f"__{name}__": new})
     tempfile.tempdir = None
-    sys.modules[
-        "api.steward.host_sync.restarts"
-    ]._STARTED = time.time()  # else it restarts for earlier changes of settings
+    sys.modules["api.steward.host_sync.restarts"]._STARTED = (
+        time.time(),
+        time.monotonic(),
+    )  # else it restarts for earlier changes of settings
     try:
         if start.words[0] == _COMMAND:
             sys.orig_argv, sys.argv = [sys.executable, *start.words], start.words

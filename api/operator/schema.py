@@ -525,7 +525,7 @@ class BackupFacts(msgspec.Struct):
 
     The last successful backup started `age_s` ago. If it is not a `full` backup, it becomes `outdated` once some of its
     objects are rewritten. `failures` counts the failed backups since then, and `error` is the error of the latest. A
-    running backup has a `progress` from 0 to 1.
+    running backup has a `progress` from 0 to 1. A backup that a wrong clock has `dated_ahead` has no known age.
     """
 
     destination: str
@@ -539,6 +539,7 @@ class BackupFacts(msgspec.Struct):
     progress: float | None = None
     mended_files: int = 0
     damaged_runs: int = 0
+    dated_ahead: bool = False
 
 
 class GrowthFacts(msgspec.Struct):

@@ -21,8 +21,10 @@ from cluster.log import get_logger
 from cluster.process import make_parent_death_hook
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.chunks import GetSpace
 
 POLL_S = 5.0
 """How often a steward checks for backup runs that are due."""
@@ -51,6 +53,7 @@ class ScheduledBackups:
         self._busy: set[str] = set()
         # For each backup destination, the time of the last attempt to remove its old backups and to lock its files.
         self._upkeep_ms: dict[str, int] = {}
+        self._all_dated_right_at = trio.current_time()  # when no schedule last had a date in the future
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:
@@ -58,11 +61,21 @@ class ScheduledBackups:
 
     async def _start_due_backups(self) -> float:
         found = await self._meta.read_or_default(ListBackups(), BackupsFound())
+        if not any(record.is_schedule_ahead(found.now_ms) for record in found.records):
+            self._all_dated_right_at = trio.current_time()
         for record in found.records:
             is_idle = record.running is None and record.destination not in self._busy
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
                 self._nursery.start_soon(self._run_backup_or_back_off, record, (found.now_ms - record.due_ms) / 1000)
+            elif (
+                is_idle
+                and record.is_schedule_ahead(found.now_ms)
+                and (await self._meta.read(GetSpace())).space.level >= 7
+            ):
+                self._busy.add(record.destination)
+                late_s = trio.current_time() - self._all_dated_right_at
+                self._nursery.start_soon(self._run_backup_or_back_off, record, late_s)
             elif is_idle and self._is_cleanup_retry_due(record, found.now_ms):
                 self._busy.add(record.destination)
                 self._upkeep_ms[record.destination] = found.now_ms
@@ -72,7 +85,8 @@ class ScheduledBackups:
     def _is_cleanup_retry_due(self, record: BackupRecord, now_ms: int) -> bool:
         if record.good is None or not record.needs_cleanup_retry:
             return False
-        last_ms = max(record.good.ended_ms, self._upkeep_ms.get(record.destination, 0))
+        tried_ms = self._upkeep_ms.get(record.destination, 0)
+        last_ms = max(record.good.ended_ms, tried_ms if tried_ms <= now_ms + TOLERANCE_MS else 0)
         return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * MAINTENANCE_RETRY_S, last_ms - record.good.ended_ms))
 
     async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float) -> None:

@@ -48,12 +48,13 @@ from api.core.data.space import disks_in_use
 from api.core.operations.lifecycle.stored import RulesCache
 from api.runtime.workers.throttle import throttled
 from api.runtime.workers.worker import Worker, record_postponed_retry, record_worker_loop_iteration
+from api.steward.catch_up import CatchUp
 from api.steward.garbage_backlog import GarbageBacklog
 from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_gc_horizon_to_daemons
 from api.steward.garbage_round import GarbageRound, GarbageRoundCounts, Throttle
 from api.steward.horizon import ROUNDS_PER_HORIZON, Horizon, round_period_s
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.idle import is_avoiding_drive_access, process_idle_since
+from cluster.idle import is_avoiding_drive_access, process_idle_since, stay_awake
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -93,6 +94,7 @@ class GarbageCollector:
         self._rules = RulesCache(timings.lifecycle_day_s)
         self._skipped = SkippedGarbage()
         self._backlog = GarbageBacklog(self._meta, nodes.workers)
+        self._catch_up = CatchUp(self._meta, nodes, timings)
         self._registered: set[bytes] = set()
         self._marked_to: int | None = None  # all garbage below this revision has been marked at least once
         self._mark_all_at = -math.inf
@@ -119,6 +121,10 @@ class GarbageCollector:
 
         Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
         """
+        await self._catch_up.find_old_garbage(epoch)
+        if await self._catch_up.is_midnight_work_due():
+            stay_awake()
+            self._began = -math.inf
         round_s, now = self._round_period_s(), trio.current_time()
         if now >= self._began + round_s and not self._round_may_find_work(now):
             return round_s
@@ -251,7 +257,9 @@ class GarbageCollector:
         revision. A new steward uses the stored horizon to continue the work of the previous steward.
         """
         space = await self._nodes.space.read(since=trio.current_time())
-        horizon = max(space.horizon, self._horizon.horizon_revision_at(self._meta.client.state_time_ms))
+        horizon = max(
+            space.horizon, self._catch_up.horizon, self._horizon.horizon_revision_at(self._meta.client.state_time_ms)
+        )
         # A backup that starts later cannot keep garbage that is older than this garbage collection horizon from being
         # deleted.
         due = min([horizon, *await self._revisions_retained_by_backups()])

@@ -15,6 +15,7 @@ from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.inventory import ListInventories
 
 _WAIT_S = 600.0
@@ -30,10 +31,13 @@ class InventoryReports:
         self._meta = MetaCalls(meta, config.timings)
         self._parts = config, meta, sealer, writer, reader
         self._due = trio.Event()
+        self._polled_s = time.time()
 
     def wake_if_due(self, due_ms: int | None) -> None:
-        """Wake the worker if `due_ms`, the time of the next inventory, has been reached."""
-        if due_ms is not None and due_ms <= time.time() * 1000:
+        """Wake the worker if `due_ms`, the time of the next inventory, has been reached, or if the clock was set
+        back."""
+        before_s, self._polled_s = self._polled_s, time.time()
+        if due_ms is not None and (due_ms <= self._polled_s * 1000 or self._polled_s < before_s):
             self._due.set()
 
     def worker(self, epoch: int) -> Worker:
@@ -51,7 +55,8 @@ class InventoryReports:
     async def advance_due_inventories(self, epoch: int) -> bool:
         """Run one step of each inventory that is due, and return whether any made progress."""
         pages, now_ms = await self._meta.all_pages(ListInventories()), int(time.time() * 1000)
-        due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms)]
+        level = (await self._meta.read(GetSpace())).space.level
+        due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms, level)]
         if not due:
             return False
         from api.steward.report_steps import ReportSteps  # imported late: most stewards never need access control

@@ -18,8 +18,10 @@ from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.idle import is_idle, process_idle_since, sleep_while_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.wall_clock import is_wall_clock_synchronized
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
@@ -63,7 +65,8 @@ class _WorkUnderEpoch:
 class StewardLease:
     """Acquires and renews the lease and a share of the background work for one steward process, under its node's name.
 
-    `states` receives the states of the share's workers. `level` returns the last known feature level.
+    `states` receives the states of the share's workers. `level` returns the last known feature level. `wall`
+    returns the time of the wall clock.
     """
 
     def __init__(
@@ -73,9 +76,11 @@ class StewardLease:
         timings: Timings,
         states: WorkerStates | None = None,
         level: Callable[[], int] = int,
+        wall: Callable[[], float] | None = None,
     ) -> None:
         self._holder = holder
         self._level = level
+        self._wall = wall
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
         self._states = states
@@ -84,6 +89,7 @@ class StewardLease:
         self._share = NO_SHARE
         self._has_stopped = trio.Event()
         self._last_logged_code = ""
+        self._was_synchronized = False
 
     async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
         """Run `work(epoch)` while this process holds the lease, and run the `share_workers` for each share of the
@@ -95,6 +101,7 @@ class StewardLease:
         async with trio.open_nursery() as nursery:
             while True:
                 self._has_stopped, leading, sharing = trio.Event(), self._leading, self._sharing
+                self._was_synchronized = self._was_synchronized or is_wall_clock_synchronized()
                 share, rest_ms, quiet_since = self._share, self._idle_lease_extension_ms(), process_idle_since()
                 try:
                     granted = await self._renew_lease_and_share(rest_ms, takes_share=share_workers is not None)
@@ -130,6 +137,8 @@ class StewardLease:
         # Commit a lease renewal just after midnight: restored copies of archived objects expire at midnight, and
         # readers take the current time from the last committed command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
+        if self._wall and abs(now_s - self._wall()) > TOLERANCE_MS / 1000:  # dates then follow the wall clock
+            now_s = self._wall()
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_INTERVAL_S):
             await self._has_stopped.wait()
@@ -137,6 +146,9 @@ class StewardLease:
         with trio.move_on_after(idle_s), trio.move_on_at(after_midnight):
             while may_doze and is_idle() and not self._has_stopped.is_set():
                 await sleep_while_idle(0)
+                # A downtime is counted by the first command after the clock has become synchronized.
+                if not self._was_synchronized and is_wall_clock_synchronized():
+                    return
 
     async def _renew_lease_and_share(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch

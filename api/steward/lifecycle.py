@@ -32,7 +32,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.lifecycle import SCAN_RANGES_LEVEL, ApplyExpiries, Expiry, ScanStep, slice_of_scan_range
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.lifecycle import LifecycleScan
+from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleScansFound
 from metaraft.protocol.slices import Share
 
 POLL_S = 5.0
@@ -121,16 +121,16 @@ class Expiration:
         while first or daily:
             for queue in filter(None, (first, daily)):
                 next_scan = queue.popleft()
-                if await self._try_scan_step(next_scan, found.passed_ms, share):
+                if await self._try_scan_step(next_scan, found, share):
                     queue.append(next_scan)
             if trio.current_time() >= until:
                 return
 
-    async def _try_scan_step(self, scan: _LifecycleScanPosition, passed_ms: int, share: Share) -> bool:
+    async def _try_scan_step(self, scan: _LifecycleScanPosition, found: LifecycleScansFound, share: Share) -> bool:
         """Run one step of a scan, and return whether the scan continues. Errors that affect only this bucket are not
         raised, so that they do not stop the other scans."""
         try:
-            return await self._run_scan_step(scan, passed_ms, share)
+            return await self._run_scan_step(scan, found, share)
         except Refused as error:
             if error.code not in ("RulesChanged", "NoSuchBucket"):
                 raise
@@ -143,13 +143,13 @@ class Expiration:
                 _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
         return False
 
-    async def _run_scan_step(self, scan: _LifecycleScanPosition, passed_ms: int, share: Share) -> bool:
+    async def _run_scan_step(self, scan: _LifecycleScanPosition, found: LifecycleScansFound, share: Share) -> bool:
         name, lifecycle = scan.bucket.name, scan.bucket.lifecycle
         async with throttled():
             rules = await self._cache.get(self._meta.read, name, lifecycle)
             if rules is None:
                 return False
-            step = await scan_next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
+            step = await scan_next_step(self._meta.read, name, rules, scan.cursor, found.passed_ms, found.clock)
         ranges: tuple[bytes, ...] = ()
         if step.cursor is not None and scan.number is None and self._level() >= SCAN_RANGES_LEVEL:
             ranges = await split_scan_into_key_ranges(self._meta.read, name, rules, step.cursor)

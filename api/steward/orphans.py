@@ -33,6 +33,7 @@ from api.core.data.locations import find_replicas
 from api.core.data.nodes import Nodes
 from api.runtime.workers.throttle import throttled
 from api.runtime.workers.worker import Worker, record_error
+from api.steward.catch_up import first_full_round_s
 from api.steward.horizon import nearly_full_horizon_s, round_period_s
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
@@ -90,7 +91,8 @@ class OrphanSweep:
     def worker(self) -> Worker:
         """Return the worker that searches the disks for orphaned replicas, for a steward that has just acquired the
         lease."""
-        self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
+        first_s = first_full_round_s(self._timings) + 2 * round_period_s(self._timings, nearly_full=False)
+        self._due = min(self._due, trio.current_time() + first_s)
         return Worker(
             "orphans",
             self._sweep_due_disks,
@@ -153,6 +155,7 @@ class OrphanSweep:
         quarantined = [] if status is None else [replica.chunk_id for replica in status.bad]
         deleted = await self._delete_orphans_in_batches(node, quarantined)  # `list` omits quarantined replicas
         turn = int(self._meta.client.state_time_ms / 1000 / (SWEEP_INTERVAL_HORIZONS * self._timings.horizon_s))
+        turn += turn // 6  # an odd step per day, so that a server that starts at the same hour covers all parts
         start = self._positions.get(node.disk_id, turn * width) % _IDS // width * width
         after, last, more = (start - 1).to_bytes(32) if start else b"", (start + width - 1).to_bytes(32), True
         while more and after < last:

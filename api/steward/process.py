@@ -3,6 +3,7 @@ lease."""
 
 import os
 import signal
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -229,7 +230,9 @@ async def run_maintenance_workers(
             timings,
             nodes.workers,
         )
-        await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level).hold(work, share_workers)
+        await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level, time.time).hold(
+            work, share_workers
+        )
 
 
 def _pause_worker_after_restore(

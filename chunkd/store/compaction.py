@@ -159,7 +159,7 @@ class Compaction:
             return pack.expired_bytes + (sum(pack.trash.values()) if is_nearly_full else 0)
 
         def is_overdue(pack: Pack) -> bool:
-            return pack.expired_hour is not None and pack.expired_hour * HOUR_S + table.trash_s + OVERDUE_S <= now
+            return pack.expired_hour is not None and abs(now - pack.expired_hour * HOUR_S) >= table.trash_s + OVERDUE_S
 
         # Ignore a failure time in the future, which occurs after the clock was set back.
         waiting = {number for number, (at, wait_s, _) in self._retries.copy().items() if at <= now < at + wait_s}

@@ -239,6 +239,8 @@ class PackTable:
             for pack in self.packs.values():
                 while pack.trash and is_expired(hour := min(pack.trash), self.trash_s, now):
                     pack.add_expired_trash_bytes(pack.trash.pop(hour), hour)
+                while pack.trash and is_expired(hour := max(pack.trash), self.trash_s, now):  # dated in the future
+                    pack.add_expired_trash_bytes(pack.trash.pop(hour), hour)
 
 
 def _decode_entry(space: int, entry: Entries) -> Record | None:

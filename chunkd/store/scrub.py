@@ -7,6 +7,8 @@ a scrub from finishing. Chunk files are processed in the order of their ids, or 
 has more bytes than a packed chunk.
 
 A scrub resumes where the previous process stopped. The position is stored in the file `scrub`, which may be lost.
+The file also has the date up to which the scrub has kept its schedule. So a start makes up for the work that was
+postponed, and for the time that the server was off. A wrong clock costs at most one additional scrub.
 """
 
 import time
@@ -29,6 +31,7 @@ from chunkd.store.store import Store
 from cluster.errors import UNDECODABLE
 from cluster.log import get_logger
 from cluster.twin_files import decode_checksummed_line, encode_checksummed_line
+from cluster.wall_clock import EARLIEST_S, is_synchronized_time
 
 PAGE_CHUNKS = 1000
 SAVE_INTERVAL_S = 60.0
@@ -56,7 +59,7 @@ _log = get_logger("chunkd")
 
 class ScrubPosition(msgspec.Struct, frozen=True):
     """The last chunk file and the last record that were verified. `done_ms` is the end of the last complete scrub, in
-    milliseconds since 1970.
+    milliseconds since 1970. All replicas that were due by the date `on_time_ms` have been verified.
 
     In drive order, `file` replaces `space` and `chunk_id`, and `files` counts the verified files. `origin` is the
     position of the disk's format file, which changes if the disk is copied to another drive.
@@ -70,6 +73,7 @@ class ScrubPosition(msgspec.Struct, frozen=True):
     file: FilePosition | None = None
     files: int = 0
     origin: tuple[int, int] = (0, 0)
+    on_time_ms: int = 0
 
 
 class Scrub:
@@ -82,6 +86,7 @@ class Scrub:
         directory: Path,
         interval_s: float,
         clock: Callable[[], float] = time.monotonic,
+        wall: Callable[[], float] = time.time,
     ) -> None:
         self._store = store
         self._verify = verify
@@ -104,11 +109,17 @@ class Scrub:
         self._origin = locate_file(self._layout.format)
         if self._position.origin != self._origin:
             self._position = replace(self._position, file=None, files=0)
+        self._wall = wall
+        # The date that the schedule has reached, minus `clock`.
+        self._offset_s = (self._position.on_time_ms / 1000 or wall()) - clock()
+        self._is_save_due = True
 
     @property
     def done_ms(self) -> int:
-        """When the last complete scrub ended, in milliseconds since 1970, or 0 if none has."""
-        return self._position.done_ms
+        """When the last complete scrub ended, in milliseconds since 1970, or 0 if none has or if a wrong clock has
+        dated it in the future."""
+        done_ms = self._position.done_ms
+        return done_ms if done_ms <= 1000 * (self._wall() + STEP_WAIT_S_MAX) else 0
 
     @property
     def progress(self) -> float:
@@ -134,7 +145,7 @@ class Scrub:
         Raises Unavailable.
         """
         pace, began = self.pace, self._clock()
-        pace.advance(began, self._store.count)
+        self._advance_schedule(began)
         gather_s = min(STEP_WAIT_S_MIN, self._interval_s / 100)
         if is_repairing and pace.seconds_behind_schedule < YIELD_SHARE * self._interval_s:
             return gather_s
@@ -144,15 +155,30 @@ class Scrub:
             self._verify_next_replica()
             if self._clock() >= began + TURN_S:
                 return 0.0
+        if self._is_save_due:
+            self._is_save_due = False
+            self.save()
         return min(max(-pace.seconds_behind_schedule, gather_s), STEP_WAIT_S_MAX)
 
     def postpone(self) -> bool:
         """Postpone the verification of the replicas that are due until a later scrub step. Return False if the scrub is
         too far behind schedule for that. Does not block."""
-        self.pace.advance(self._clock(), self._store.count)
+        self._advance_schedule(self._clock())
         if may_wait := self.pace.seconds_behind_schedule < POSTPONED_SHARE * self._interval_s:
             self.pace.reset_rate_measurement()
+        self._is_save_due = True
         return may_wait
+
+    def _advance_schedule(self, now: float) -> None:
+        """Advance the schedule to `now`, and by the time that only the wall clock has seen."""
+        wall_s = self._wall()
+        missed_s = 0.0 if self._store.is_loading else wall_s - now - self._offset_s
+        # A clock that is behind is waited for, unless it shows that the schedule's date was wrong.
+        is_far_ahead = missed_s < -self._interval_s and wall_s >= EARLIEST_S
+        if missed_s > 1 or is_far_ahead or (missed_s < -1 and is_synchronized_time(wall_s)):
+            self._offset_s += missed_s
+            self._is_save_due = True
+        self.pace.advance(now, self._store.count, missed_s if missed_s > 1 else 0.0)
 
     def _verify_next_replica(self) -> None:
         if (following := self._names[0]) is None:
@@ -175,6 +201,8 @@ class Scrub:
     def save(self) -> None:
         """Save the scrub position. If it is lost, some replicas are merely verified again."""
         self._saved_at = self._clock()
+        on_time_s = self.pace.on_time_until + self._offset_s
+        self._position = replace(self._position, on_time_ms=int(1000 * on_time_s))
         fresh = self._file.with_name(f"{SCRUB}.new")
         with suppress(OSError):
             fresh.write_bytes(encode_checksummed_line(msgspec.json.encode(self._position)))
@@ -195,7 +223,7 @@ class Scrub:
         self._ordered_files = None
         if self._position.chunk_id or self._position.file or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
-            self._position, self._bad = ScrubPosition(done_ms=int(time.time() * 1000)), 0
+            self._position, self._bad = ScrubPosition(done_ms=int(self._wall() * 1000)), 0
             return self._queue_next_chunks()
         return False
 

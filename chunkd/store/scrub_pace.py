@@ -1,7 +1,7 @@
 """Spreads the scrub of a disk evenly over its period. Does no I/O; the caller passes the time.
 
 Replicas become due at a constant rate. Replicas for which the disk's budget had no time stay due, so the scrub catches
-up when the load falls. This backlog is lost at a restart.
+up when the load falls.
 """
 
 MEASURED_AFTER_S = 600.0
@@ -18,10 +18,11 @@ class ScrubPace:
         self._now = self._on_time_at = now
         self._verified_since = 0
 
-    def advance(self, now: float, replicas: int) -> None:
-        """Advance the schedule to the time `now`, for a disk with this number of replicas."""
+    def advance(self, now: float, replicas: int, missed_s: float = 0.0) -> None:
+        """Advance the schedule to the time `now`, for a disk with this number of replicas. `missed_s` is additional
+        time that `now` does not count, such as a downtime."""
         self._wanted_per_s = max(1, replicas) / self._period_s
-        self._due = min(self._due + (now - self._now) * self._wanted_per_s, replicas)
+        self._due = min(self._due + (now - self._now + missed_s) * self._wanted_per_s, replicas)
         self._now = now
         self.record_verified_replicas(0)
 
@@ -41,6 +42,11 @@ class ScrubPace:
     def seconds_behind_schedule(self) -> float:
         """How many seconds the scrub is behind schedule; negative if the next step is not due yet."""
         return self._due / self._wanted_per_s
+
+    @property
+    def on_time_until(self) -> float:
+        """The time by which all due replicas have been verified."""
+        return self._now - max(0.0, self.seconds_behind_schedule)
 
     @property
     def measured_rate_per_s(self) -> float | None:

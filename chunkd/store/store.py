@@ -753,6 +753,11 @@ class Store:
                 lambda: not self.is_low_on_space()
             )
 
+    def has_expired_trash(self) -> bool:
+        """Return whether `empty_trash` or `compact` has work that is due. Raises Unavailable."""
+        with self.health.classifying_errors("listing the trash"):
+            return self._trash.has_expired_files() or self.compaction.is_due(is_nearly_full=False)
+
     def run_maintenance(self) -> None:
         """Detect changed packs, and save the pack table and the used bytes, which speed up the next start. Raises
         OSError."""

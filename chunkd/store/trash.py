@@ -13,13 +13,17 @@ from chunkd.store.capacity import Capacity
 from chunkd.store.layout import Layout, empty_folder, list_folder, trash_or_quarantine_file_name
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import DISK_FULL_ERRNOS, Disk
+from cluster.wall_clock import is_synchronized_time
 
 HOUR_S = 3600
 
 
 def is_expired(hour: int, trash_s: float, now: float) -> bool:
-    """Return whether everything that was deleted in this hour has been in the trash for at least `trash_s`."""
-    return (hour + 1) * HOUR_S + trash_s <= now
+    """Return whether everything that was deleted in this hour has been in the trash for at least `trash_s`.
+
+    An hour that is more than `trash_s` ahead of a synchronized clock has expired too, because its true age is unknown.
+    """
+    return (hour + 1) * HOUR_S + trash_s <= now or (hour * HOUR_S - trash_s > now and is_synchronized_time(now))
 
 
 class Trash:
@@ -64,6 +68,10 @@ class Trash:
         """Erase the files that were deleted more than `trash_s` ago, and return how many were erased."""
         return self._erase_hours_while(lambda hour: is_expired(hour, self._trash_s, self._wall()))
 
+    def has_expired_files(self) -> bool:
+        """Return whether `erase_expired_files` has anything to erase."""
+        return any(is_expired(hour, self._trash_s, self._wall()) for hour in self._list_hours())
+
     def is_empty(self) -> bool:
         """Return whether the trash is empty."""
         return not self._list_hours()
@@ -77,7 +85,7 @@ class Trash:
         count = 0
         for hour in self._list_hours():
             if not wanted(hour):
-                break
+                continue
             folder = self._layout.trash / str(hour)
             try:
                 count += empty_folder(self._disk, folder, self._capacity.erase)

@@ -33,6 +33,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import make_key_pair, sign_certificate
 from cluster.ports import is_loopback
+from cluster.wall_clock import EARLIEST_S
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -184,6 +185,8 @@ def renew_certificate_if_due(folder: Path) -> None:
         if has_own_client_facing_ca(folder):
             found, now = _read_certificate(folder, CERTIFICATE), datetime.now(UTC)
             begins, ends = found.not_valid_before_utc, found.not_valid_after_utc
+            if now.timestamp() < EARLIEST_S:  # the clock was never set
+                return
             if not begins <= now < ends - RENEW_BEFORE_EXPIRY or ends - begins > LIFETIME_MAX:
                 renew_certificate_dates(folder)
     except ValueError as error:

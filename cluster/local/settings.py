@@ -18,7 +18,7 @@ from cluster.local.sections import Document, edit_config
 
 SHARED_SETTINGS = (
     *("copies", "coded", "compress"),
-    *("s3", "oidc", "ldap", "audit", "alerts", "outbound", "metrics", "mirror", "limits", "timings"),
+    *("s3", "oidc", "ldap", "audit", "alerts", "outbound", "metrics", "mirror", "clock", "limits", "timings"),
 )
 """The configuration keys and sections that are the same on all hosts."""
 

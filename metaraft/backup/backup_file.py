@@ -56,12 +56,13 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_key = msgspec.msgpack.Decoder(AccessKey).decode
 
 
-class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """Describes a backup: the rows of cluster `cluster_id` after the log entry `index` of `term` was applied.
 
     `revision` is the newest revision of the default space (deduplication namespace). `size` and `blake3` (hex) describe
     the database file. `rows` is the number of replicated rows, and `set_hash` (hex) is their checksum. `version` is the
-    version of Trilith that wrote the file.
+    version of Trilith that wrote the file. From level 7 on, `date_offset_ms` is how far the cluster's date was from
+    its state time, which stays ahead after a wrong clock.
     """
 
     cluster_id: str
@@ -76,6 +77,12 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     size: int
     blake3: str
     version: str
+    date_offset_ms: int = 0
+
+    @property
+    def date_ms(self) -> int:
+        """The date of the saved state."""
+        return self.state_time_ms + self.date_offset_ms
 
 
 class BackupContents(msgspec.Struct, frozen=True):
@@ -260,6 +267,7 @@ def verify_rows_and_summarize(
         size=size,
         blake3="",
         version=version,
+        date_offset_ms=state.date_ms - state.state_time_ms if state.level >= 7 else 0,
     )
     names = {Kind(kind).name.lower(): count for kind, count in sorted(sums.kinds.items())}
     return manifest, BackupContents(names, disks, access_keys, named_keys)

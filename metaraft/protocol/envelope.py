@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from metaraft.protocol.clock import ClockReading
+from metaraft.protocol.clock import TOLERANCE_MS, ClockReading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import ObjectAccess
 from metaraft.protocol.feed import ChangeOrigin
@@ -65,6 +65,12 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     state_time_ms: int
     envelopes: tuple[msgspec.Raw, ...]
     reading: ClockReading | None = None
+
+    @property
+    def date_ms(self) -> int:
+        """The date of the entry, for messages. The state time stays ahead after a wrong clock."""
+        is_far = self.reading is not None and abs(self.reading.wall_ms - self.state_time_ms) > TOLERANCE_MS
+        return self.reading.wall_ms if self.reading and is_far else self.state_time_ms
 
 
 class DecodedBatch(msgspec.Struct, frozen=True):

@@ -5,6 +5,7 @@ import re
 
 import msgspec
 
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.jobs import JobStarter
 from metaraft.protocol.locks import DAY_MS
 
@@ -73,5 +74,7 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     error: str = ""
     error_ms: int = 0
 
-    def is_due(self, date_ms: int) -> bool:
-        return self.due_ms is not None and not date_ms < self.due_ms <= date_ms + DUE_AHEAD_MS_MAX
+    def is_due(self, date_ms: int, level: int = 1) -> bool:
+        """Return whether there is work at `date_ms`. From level 7 on, none is scheduled more than a period ahead."""
+        ahead_ms = max(1, self.definition.every_days) * DAY_MS + TOLERANCE_MS if level >= 7 else DUE_AHEAD_MS_MAX
+        return self.due_ms is not None and not date_ms < self.due_ms <= date_ms + ahead_ms

@@ -4,7 +4,7 @@ Times are in milliseconds since the epoch (UTC).
 """
 
 from datetime import UTC, datetime, timedelta
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -24,10 +24,19 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 class Retention(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Protects a version from deletion until `until_ms`. A request with the bypass flag can override the mode
-    GOVERNANCE, but nothing can override COMPLIANCE."""
+    GOVERNANCE, but nothing can override COMPLIANCE.
+
+    The state machine sets the other fields if the counted time alone cannot decide when the retention ends
+    (`metaraft.protocol.clock`). `running_until_ms` is the end in running time. `dated_ms` is the date from which a
+    default retention was computed, if the clock was not synchronized.
+    """
 
     mode: RetentionMode
     until_ms: int
+    running_until_ms: int | None = None
+    dated_ms: int = 0
+
+    added: ClassVar = {"running_until_ms": 7, "dated_ms": 7}
 
     def __str__(self) -> str:
         until = _EPOCH + timedelta(milliseconds=self.until_ms)

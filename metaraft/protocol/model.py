@@ -723,3 +723,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     classes: dict[str, DefinedClass] = {}
     paused: bool = False
     level: int = 0  # the cluster's feature level; members whose release supports only levels up to 3 report 0
+    collected_ms: int = 0  # the date of the last round of garbage collection; 0 below level 7

@@ -6,7 +6,6 @@ No stored result depends on this estimate, because the command that does the wor
 
 from collections.abc import Iterator
 
-from metaraft.protocol.clock import ClockReading
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import read_cluster_state
 from metaraft.rows.schema import STATE_KEY, Reader
@@ -20,7 +19,7 @@ class RowsAtCurrentTime:
         state = read_cluster_state(rows)
         state.state_time_ms += elapsed_ms
         if state.clock is not None:
-            state.clock = state.clock.advanced_by(ClockReading(state.clock.wall_ms + elapsed_ms, elapsed_ms))
+            state.clock = state.clock.after(elapsed_ms)
         self._state = encode_row(state)
 
     def get(self, key: bytes) -> bytes | None:

@@ -190,6 +190,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             classes=all_storage_classes(rows),
             paused=is_paused(rows),
             level=state.level,
+            collected_ms=state.collected_ms,
         ),
         version,
     )

@@ -34,7 +34,7 @@ from metaraft.rows.feeds import (
     subscriptions_of,
 )
 from metaraft.rows.lookups import decode_space, read_cluster_state
-from metaraft.rows.schema import REVISION_MAX, Reader, space_key
+from metaraft.rows.schema import REVISION_MAX, Reader, State, space_key
 
 _PAGE_ENTRIES = 250
 _PAGE_CONFIG_BYTES = MIB // 4
@@ -47,7 +47,7 @@ def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> F
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
     if feed is None:
         return FeedFound(bucket, None)
-    return FeedFound(bucket, _feed_state(rows, bucket.space, feed, read_cluster_state(rows).date_ms, configs=True))
+    return FeedFound(bucket, _feed_state(rows, bucket.space, feed, read_cluster_state(rows), configs=True))
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
@@ -55,11 +55,11 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
     if not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "the cursor is invalid; it must be a bucket id")
     page: list[FeedState] = []
-    now_ms, entries, config_bytes = read_cluster_state(rows).date_ms, 0, 0
+    cluster, entries, config_bytes = read_cluster_state(rows), 0, 0
     for feed in feeds_from_bucket_id(rows, space, query.cursor):
         if entries >= _PAGE_ENTRIES or config_bytes >= _PAGE_CONFIG_BYTES:
             return FeedsFound(tuple(page), newest_revision(rows, space), feed.bucket_id)
-        state = _feed_state(rows, space, feed, now_ms, configs=query.configs)
+        state = _feed_state(rows, space, feed, cluster, configs=query.configs)
         entries += 1 + len(state.subscriptions)
         config_bytes += sum(len(one.subscription.subscriber.config) for one in state.subscriptions)
         page.append(state)
@@ -122,12 +122,12 @@ def _start_cursor_of_query(rows: Reader, space: int, feed: Feed, query: ReadChan
     return feed.floor + bisect_left(range(feed.floor, revision), True, key=is_reached)
 
 
-def _feed_state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) -> FeedState:
+def _feed_state(rows: Reader, space: int, feed: Feed, cluster: State, *, configs: bool) -> FeedState:
     def backlog(cursor: int) -> Backlog:
         first = first_feed_change_after_cursor(rows, space, feed.bucket_id, cursor)
         if first is None:
             return Backlog()
-        return Backlog(feed.changes - first.number, feed.bytes - first.offset, first, max(0, now_ms - first.time_ms))
+        return Backlog(feed.changes - first.number, feed.bytes - first.offset, first, cluster.age_ms(first.time_ms))
 
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if not configs:

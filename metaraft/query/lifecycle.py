@@ -49,7 +49,8 @@ def list_lifecycle_scans(
         return refused(
             "BadQuery", "invalid lifecycle scan query: day_ms must be at least 1, and the cursor must be a bucket id"
         )
-    now_ms = read_cluster_state(rows).expiry_ms
+    state = read_cluster_state(rows)
+    now_ms = state.expiry_ms
     due: list[tuple[Bucket, LifecycleScan]] = []
     buckets, cursor, bytes_left = 0, None, PAGE_BYTES_MAX
     start = bucket_key(space, query.cursor, Kind.LIFECYCLE_SCAN)
@@ -65,7 +66,7 @@ def list_lifecycle_scans(
             assert row is not None, "a lifecycle scan row must belong to an existing bucket"
             due.append((decode_bucket(row), scan))
             bytes_left -= len(value)
-    return LifecycleScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
+    return LifecycleScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor, state.clock)
 
 
 def sample_evenly_spaced_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:

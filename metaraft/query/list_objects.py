@@ -25,7 +25,7 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, common_prefix_of_key, row_key_after_object, row_range_after_marker
-from metaraft.rows.lookups import decode_version, verified_time_ms
+from metaraft.rows.lookups import decode_version, restores_end_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, prefix_range_end
 
 ENCODED_DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
@@ -76,7 +76,7 @@ class VersionHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def restore_expiry_ms(self, rows: Reader) -> int:
         """Return the time at which the version's restore from an archive expires, or 0 if no restore is active."""
         return (
-            self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > verified_time_ms(rows) else 0
+            self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > restores_end_ms(rows) else 0
         )
 
 

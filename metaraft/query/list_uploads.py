@@ -26,6 +26,7 @@ from metaraft.rows.lookups import (
     decode_part_head,
     decode_upload,
     no_such_upload_error,
+    read_cluster_state,
 )
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -122,7 +123,7 @@ def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_m
         return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     found: list[tuple[str, str, bytes]] = []
-    last = b""
+    last, state = b"", read_cluster_state(rows)
     for rows_read, (row_key, value) in enumerate(
         scan_prefix_after_cursor(rows, space_key(space, Kind.UPLOAD), query.cursor)
     ):
@@ -130,7 +131,7 @@ def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_m
             return StaleUploadsFound(tuple(found), last[_SPACE_BYTES:])
         last = row_key
         upload = decode_upload(value)
-        if upload.created_ms < query.made_before_ms:
+        if state.expiry_time_of(upload.created_ms) < query.made_before_ms:
             found.append((_bucket_name(rows, row_key, space), upload.key, upload.upload_id))
     return StaleUploadsFound(tuple(found), None)
 

@@ -38,8 +38,8 @@ from metaraft.rows.lookups import (
     decode_part_head,
     decode_version,
     no_such_upload_error,
+    restores_end_ms,
     schemes_with_chunk_rows,
-    verified_time_ms,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -130,7 +130,7 @@ def _build_object_result(
     rows: Reader, query: GetObject, bucket: Bucket, version: Version, current: bool, alias: str
 ) -> ObjectFound:
     body, space, restored_until_ms = version.body, bucket.space, version.restored_until_ms
-    if restored_until_ms and restored_until_ms <= verified_time_ms(rows):
+    if restored_until_ms and restored_until_ms <= restores_end_ms(rows):
         restored_until_ms = 0
     if not isinstance(body, (Parts, AssembledBody)):
         return ObjectFound(bucket, version, {}, (), current, (), "", restored_until_ms, alias)

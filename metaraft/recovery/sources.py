@@ -215,7 +215,7 @@ def examine_source(source: MetadataSource) -> MetadataSource:
         if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX and source.members != NO_MEMBERS:
             source.members = source.members.with_change(decode_membership_change(entry.data), entry.index)
     if batch:
-        source.time_ms = _decode_batch(batch).state_time_ms
+        source.time_ms = _decode_batch(batch).date_ms
     return source
 
 
@@ -304,7 +304,7 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
             stored.cluster_id,
             LogPosition(stored.term, stored.index),
             _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision,
-            read_cluster_state(rows).state_time_ms,
+            read_cluster_state(rows).date_ms,
             frozenset(disk.disk_id.hex() for disk in all_disks(rows)),
             read_membership(rows) or NO_MEMBERS,
             read_fingerprints_including_last_applied(rows, stored),

@@ -96,9 +96,9 @@ def feature_level(rows: Reader) -> int:
     return read_cluster_state(rows).level
 
 
-def verified_time_ms(rows: Reader) -> int:
-    """Return the latest time that has verifiably passed. A wall clock that jumps ahead does not advance it."""
-    return read_cluster_state(rows).passed_ms
+def restores_end_ms(rows: Reader) -> int:
+    """Return the time by which the restore of an archived object ends."""
+    return read_cluster_state(rows).restores_end_ms
 
 
 def access_changes(rows: Reader) -> AccessChanges:

@@ -88,7 +88,7 @@ from typing import ClassVar, Protocol
 import msgspec
 
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.clock import Clock
+from metaraft.protocol.clock import DATE_RANGES_LEVEL, Clock
 from metaraft.protocol.model import Part, Replicated, Scheme, Versioning
 
 SCHEMA = 1
@@ -196,6 +196,7 @@ class State(msgspec.Struct, array_like=True):
     * From level 3 on, `clock` is set, and `host_changes` counts the changes of DISK and TRUST rows.
     * From level 5 on, `gained_ms` is the total by which the cluster clock (state time) has advanced more than the
       elapsed time that the leaders measured.
+    * From level 7 on, `collected_ms` is the date of the last round of garbage collection.
     """
 
     state_time_ms: int = 0
@@ -208,8 +209,9 @@ class State(msgspec.Struct, array_like=True):
     clock: Clock | None = None
     host_changes: int = 0
     gained_ms: int = 0
+    collected_ms: int = 0
 
-    added: ClassVar = {"access_revision": 2, "clock": 3, "host_changes": 3, "gained_ms": 5}
+    added: ClassVar = {"access_revision": 2, "clock": 3, "host_changes": 3, "gained_ms": 5, "collected_ms": 7}
 
     @property
     def results_ms(self) -> int:
@@ -231,6 +233,26 @@ class State(msgspec.Struct, array_like=True):
     def expiry_ms(self) -> int:
         """The current time for lifecycle rules, which decides when objects expire or transition."""
         return self.state_time_ms if self.clock is None else self.clock.expiry_clock.trusted_now_ms
+
+    def expiry_time_of(self, date_ms: int) -> int:
+        """Return the value that `expiry_ms` had when data with this date was written."""
+        return date_ms if self.clock is None else date_ms - self.clock.lead_of_date_ms(date_ms)
+
+    def age_ms(self, date_ms: int) -> int:
+        """Return the age to report for data with this date, even if the clock was ahead when it was written."""
+        now_ms = self.date_ms
+        return max(0, now_ms - date_ms, self.expiry_time_of(now_ms) - self.expiry_time_of(date_ms))
+
+    def date_before(self, age_ms: int) -> int:
+        """Return the date below which all data is verifiably older than `age_ms`."""
+        if self.clock is None or not self.clock.ranges:
+            return self.passed_ms - age_ms
+        return self.clock.dates_written_before(self.expiry_ms - age_ms)[0]
+
+    @property
+    def restores_end_ms(self) -> int:
+        """The time by which the restore of an archived object ends. An early end destroys nothing."""
+        return self.date_ms if self.level >= DATE_RANGES_LEVEL else self.passed_ms
 
 
 class Space(msgspec.Struct, array_like=True):

@@ -267,6 +267,7 @@ class Member:
             timings=config.timings,
             is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
             wall_ms=wall_ms,
+            trusts_clock=config.clock.trust_synchronized,
             on_membership=self._membership_sync.update_connections,
             publish=self._direct.publish_raft_state,
             flush_responses=responses.flush,

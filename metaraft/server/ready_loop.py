@@ -32,6 +32,7 @@ from cluster.limits import DRIVE_WAIT_S, Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from cluster.waits import SyncTimes, TypicalSyncTimes
+from cluster.wall_clock import is_synchronized_time
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import filter_messages_that_fit, journal_bytes_needed
 from metaraft.journal.records import RECORD_BYTES
@@ -42,7 +43,7 @@ from metaraft.raft.messages import HUNG_SYNC_S, SLOW_SYNC_LEVEL, AppendEntries, 
 from metaraft.server.health_reports import HealthReports, disk_full_error
 from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
 from metaraft.server.reads import PendingRead
-from metaraft.server.state_clock import StateClock, is_wall_clock_synchronized, suspended_time_s
+from metaraft.server.state_clock import StateClock, suspended_time_s
 from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_COMMANDS_MIN, DiscardedReply, MemberLogic
 from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, ExecutedEntry, translate_disk_errors
 from metaraft.storage.database import Store
@@ -147,6 +148,7 @@ class ReadyLoop:
         timings: Timings,
         is_sending: Callable[[], bool] = lambda: False,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        trusts_clock: bool = False,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
         publish: Callable[[CoreStatus, int, int, float], None] = lambda _status, _applied, _keys, _stalled_s: None,
         flush_responses: Callable[[], None] = lambda: None,
@@ -173,7 +175,7 @@ class ReadyLoop:
             journal,
             database,
             limits,
-            StateClock(suspended_time_s, is_wall_clock_synchronized),
+            StateClock(suspended_time_s, is_synchronized_time, trusts_clock, lambda: database.level < 3),
             SECOND_BATCH_COMMANDS_MIN,
         )
         self.commits = self._logic.commits

@@ -2,6 +2,8 @@
 
 * State time advances with a monotonic clock, and approaches the wall clock by running at half to twice real speed. It
   never falls below the last state time in the log.
+* More than half an hour from the wall clock, it runs at real speed. Otherwise one start with a wrong clock would double
+  or halve all waits for years.
 * It never stands still, however far ahead it is, because leases, garbage collection and the repair of absent disks wait
   for it.
 * The leader stamps each batch. A follower extrapolates from the leader's last message with its own monotonic clock. So
@@ -11,32 +13,24 @@
 * A monotonic clock stops while a machine is suspended (clock_gettime(2)), so the duration of the suspension is added.
 """
 
-import ctypes
 import math
 import time
 from collections.abc import Callable
 
-from metaraft.protocol.clock import ClockReading
+from metaraft.protocol.clock import TOLERANCE_MS, ClockReading
 
 _SUSPENSION_S_MIN = 1.0
 """The shortest machine suspension that is counted. Smaller differences arise just because the two clocks are read one
 after the other."""
 
-_SYNC_CHECK_INTERVAL_S = 0.5
-"""How often a leader checks whether its wall clock has become synchronized."""
-
-_TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
-_libc = ctypes.CDLL(None)
+_SYNC_CHECK_INTERVAL_MS = 500
+"""How often a leader checks whether its wall clock is synchronized. It is measured on that clock, so that a jump causes
+a check."""
 
 
 def suspended_time_s() -> float:
     """Return how many seconds this machine has spent suspended since it was booted."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
-
-
-def is_wall_clock_synchronized() -> bool:
-    """Return whether the kernel reports that a time daemon keeps the wall clock synchronized (adjtimex(2))."""
-    return _libc.adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES_MAX)) not in (-1, _TIME_ERROR)
 
 
 class StateClock:
@@ -47,13 +41,25 @@ class StateClock:
     """
 
     def __init__(
-        self, asleep: Callable[[], float] = lambda: 0.0, synchronized: Callable[[], bool] = lambda: False
+        self,
+        asleep: Callable[[], float] = lambda: 0.0,
+        synchronized: Callable[[float], bool] = lambda _wall_s: False,
+        is_trusted: bool = False,
+        dates_objects: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Create the clock. `asleep` returns the seconds of machine suspension, which the monotonic clock does not
-        count."""
+        """Create the clock.
+
+        * `asleep` returns the seconds of machine suspension, which the monotonic clock does not count.
+        * `synchronized` returns whether a time of the wall clock is synchronized.
+        * `is_trusted` is the setting `clock.trust_synchronized`.
+        * `dates_objects` returns whether state time is the only source of dates, as it is below feature level 3.
+        """
         self._asleep = asleep
         self._synchronized = synchronized
-        self._ask_kernel_at = -math.inf
+        self._is_trusted = is_trusted
+        self._dates_objects = dates_objects
+        self._checked_ms = -math.inf
+        self._is_synchronized = self._was_synchronized = False
         self._slept = 0.0
         # The cluster clock (state time) at `_now`; an integer, so that rounding errors cannot move it backwards.
         self._at_us = 0
@@ -81,11 +87,12 @@ class StateClock:
     def take_reading(self, now: float, wall_ms: int) -> ClockReading:
         """Return the clock reading that the leader attaches to its next log entry (`metaraft.protocol.clock`)."""
         before_ms, self._read_ms = self._read_ms, round(self._monotonic_with_suspension(now) * 1000)
-        ends_pause = False
-        if now >= self._ask_kernel_at:
-            ends_pause = self._synchronized()
-            self._ask_kernel_at = math.inf if ends_pause else now + _SYNC_CHECK_INTERVAL_S
-        return ClockReading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
+        if abs(wall_ms - self._checked_ms) >= _SYNC_CHECK_INTERVAL_MS:
+            self._checked_ms, self._is_synchronized = wall_ms, self._synchronized(wall_ms / 1000)
+        ends_pause = self._is_synchronized and not self._was_synchronized
+        self._was_synchronized |= ends_pause
+        elapsed_ms = 0 if before_ms is None else max(0, self._read_ms - before_ms)
+        return ClockReading(wall_ms, elapsed_ms, ends_pause, self._is_synchronized, self._is_trusted)
 
     def advance_state_time_ms(self, now: float, wall_ms: int) -> int:
         """Advance the leader's cluster clock (state time) to now and return it, in milliseconds. The result never
@@ -94,6 +101,8 @@ class StateClock:
         elapsed_us = max(0, round((self._now - before) * 1e6))
         at_us = self._at_us + elapsed_us
         behind_us = wall_ms * 1000 - at_us
+        if abs(behind_us) > 2000 * TOLERANCE_MS and not self._dates_objects():
+            behind_us = 0
         self._at_us, self._known = at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), True
         return self._at_us // 1000
 

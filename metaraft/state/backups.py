@@ -37,7 +37,8 @@ def start_backup(counters: Counters, space: int, command: StartBackup) -> Result
     """Record the start of a backup run. If several hosts try to start the same scheduled run, only the first
     succeeds."""
     record, state = _load_backup_record(counters, space, command.destination), counters.state
-    is_due = record.running is None and record.due_ms is not None and record.due_ms <= state.date_ms
+    is_ahead = state.level >= 7 and record.is_schedule_ahead(state.date_ms)
+    is_due = record.running is None and record.due_ms is not None and (record.due_ms <= state.date_ms or is_ahead)
     if command.scheduled and (not is_due or is_paused(counters.rows)):
         return refused("BackupNotDue", "no scheduled run to this destination is due")
     if failed := _ensure_backup_record_fits(counters, space, command.destination):

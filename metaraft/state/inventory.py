@@ -83,7 +83,7 @@ def start_inventory_report(counters: Counters, bucket: Bucket, command: StartInv
         return old
     if old.running is not None:
         return refused("ReportRunning", f"a report of the inventory {old.name!r} is being made; wait for its end")
-    if command.if_due and not old.is_due(date_ms):
+    if command.if_due and not old.is_due(date_ms, counters.state.level):
         return report_changed_error()
     taken = take_snapshot(counters, bucket, _report_snapshot_label(counters.revision(bucket.space) + 1))
     if isinstance(taken, Failed):

@@ -136,7 +136,7 @@ def restore_object(counters: Counters, bucket: Bucket, command: RestoreObject) -
     until_ms = (counters.state.date_ms // command.day_ms + command.days + 1) * command.day_ms
     version = replace(found.version, restored_until_ms=until_ms)
     counters.rows.put(found.row_key, encode_row(version))
-    was_readable = found.version.restored_until_ms > counters.state.passed_ms
+    was_readable = found.version.restored_until_ms > counters.state.restores_end_ms
     counters.next_revision(bucket.space)
     append_feed_change(counters, bucket, command.key, version, "restore")
     if not was_readable:

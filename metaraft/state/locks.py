@@ -10,6 +10,8 @@
 * A delete marker is never locked.
 """
 
+from msgspec.structs import replace
+
 from metaraft.protocol.locks import RETAIN_UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
@@ -49,7 +51,9 @@ def check_retention_not_weakened(
 
 
 def _is_retention_in_force(state: State, retention: Retention | None, *, bypass: bool) -> bool:
-    if retention is None or retention.until_ms <= state.passed_ms:
+    if retention is None:
+        return False
+    if state.clock.has_retention_ended(retention) if state.clock else retention.until_ms <= state.passed_ms:
         return False
     return retention.mode == "COMPLIANCE" or not bypass
 
@@ -61,15 +65,39 @@ def _extends_retention(old: Retention, new: Retention | None) -> bool:
 def lock_for_new_version(state: State, bucket: Bucket, requested: Lock | None) -> Lock | None:
     """Return the object lock for a new version: `requested`, plus the bucket's default retention if `requested` has no
     retention."""
-    if (
-        bucket.lock is None
-        or bucket.lock.default is None
-        or (requested is not None and requested.retention is not None)
-    ):
+    if requested is not None and requested.retention is not None:
+        return Lock(retention_to_store(state, None, requested.retention), requested.hold)
+    if bucket.lock is None or bucket.lock.default is None:
         return requested
-    return Lock(
-        bucket.lock.default.retention_starting_at_time(state.date_ms), None if requested is None else requested.hold
-    )
+    retention = bucket.lock.default.retention_starting_at_time(state.date_ms)
+    if state.clock is not None:
+        retention = state.clock.begin_retention(retention, state.date_ms)
+    return Lock(retention, None if requested is None else requested.hold)
+
+
+def retention_to_store(state: State, old: Retention | None, new: Retention | None) -> Retention | None:
+    """Return what to store for a requested retention `new` that replaces `old`.
+
+    An extension never ends before `old` would have, whatever the clock shows when it is made.
+    """
+    clock = state.clock
+    if new is None or clock is None:
+        return new
+    new = clock.begin_retention(new)
+    if old is None or not _extends_retention(old, new) or clock.has_retention_ended(old):
+        return new
+    if new.until_ms == old.until_ms:
+        return old
+    if new.running_until_ms is not None:
+        old_end_ms = old.until_ms - clock.set_ms if old.running_until_ms is None else old.running_until_ms
+        new = replace(new, running_until_ms=max(new.running_until_ms, old_end_ms))
+    if (
+        old.dated_ms
+        and clock.ranges
+        and (not clock.ranges[-1].is_checked or new.until_ms < old.until_ms - clock.lead_of_date_ms(old.dated_ms))
+    ):
+        return replace(new, dated_ms=old.dated_ms)
+    return new
 
 
 def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:

@@ -24,7 +24,6 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
-from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.iam import commands as access
@@ -76,6 +75,7 @@ from metaraft.state.bucket_snapshots.history import set_history_period
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_snapshot_schedules
 from metaraft.state.bucket_snapshots.trimming import erase_key_from_snapshots, maintain_snapshots
 from metaraft.state.classes import add_storage_class, remove_storage_class, set_storage_class_disks
+from metaraft.state.clock import advance_clock, confirm_clock
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
@@ -149,14 +149,6 @@ def _raise_feature_level(counters: Counters, space: int, command: commands.stewa
         counters.bump_access_revision()
         if command.level == LINK_VERIFICATION_LEVEL:
             replication_verification.verify_replicas_after_upgrade(counters, space)
-    return Done(counters.revision(space))
-
-
-def _confirm_wall_clock(counters: Counters, space: int, command: commands.steward.ConfirmClock) -> Result:
-    clock = counters.state.clock
-    if clock is None or abs(clock.wall_ms - command.wall_ms) > TOLERANCE_MS:
-        return refused("ClockChanged", "the leader's clock does not show the time that was confirmed; check all clocks")
-    counters.state.clock = Clock(clock.wall_ms, clock.wall_ms)
     return Done(counters.revision(space))
 
 
@@ -320,7 +312,7 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.steward.RenewShare: renew_lease_and_work_share,
     commands.steward.ReserveRateLimitTime: fenced_by_work_share(reserve_rate_limit_time),
     commands.steward.RaiseLevel: _raise_feature_level,
-    commands.steward.ConfirmClock: _confirm_wall_clock,
+    commands.steward.ConfirmClock: confirm_clock,
     commands.steward.ResumeCluster: _resume_paused_cluster,
     commands.steward.Touch: _apply_no_op,
 }
@@ -431,12 +423,7 @@ class Machine:
             state.gained_ms += max(0, batch.state_time_ms - state.state_time_ms - batch.reading.elapsed_ms)
         state.state_time_ms = max(state.state_time_ms, batch.state_time_ms)
         if batch.reading is not None and state.level >= 3:
-            began_ms = min(state.state_time_ms, batch.reading.wall_ms)
-            state.clock = (
-                state.clock.advanced_by(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
-            )
-            if batch.reading.ends_pause and state.level >= 4:
-                state.clock = state.clock.with_downtime_counted()
+            advance_clock(state, batch.reading)
         self.results.delete_expired_results(state)
         kept: dict[bytes, bytes] = {}  # new command results, keyed by idempotency key
         expiry_ms = 0

@@ -42,7 +42,7 @@ from metaraft.state.classes import resolve_storage_class
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import check_feed_not_full, record_version_changed
 from metaraft.state.key_uses import update_key_use_counts
-from metaraft.state.locks import check_retention_not_weakened, invalid_lock, lock_for_new_version
+from metaraft.state.locks import check_retention_not_weakened, invalid_lock, lock_for_new_version, retention_to_store
 from metaraft.state.originals import resolve_imported_version_identity
 from metaraft.state.references import (
     check_shared_chunks_durable,
@@ -395,8 +395,11 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
         return found
     old = found.version.lock or Lock()
     failed = check_retention_not_weakened(counters.state, old.retention, command.retention, bypass=command.bypass)
-    version = msgspec.structs.replace(found.version, lock=Lock(command.retention, old.hold))
-    return failed or _update_version_attributes(counters, bucket, found, version, command.sender_version)
+    if failed is not None:
+        return failed
+    retention = retention_to_store(counters.state, old.retention, command.retention)
+    version = msgspec.structs.replace(found.version, lock=Lock(retention, old.hold))
+    return _update_version_attributes(counters, bucket, found, version, command.sender_version)
 
 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:

@@ -115,6 +115,8 @@ def write_trash_row(counters: Counters, space: int, revision: int, trash: TrashR
 def process_trash(counters: Counters, space: int, command: ReleaseChunkReferences) -> Result:
     """Process one batch of trash rows, oldest first: lower the reference counts of their chunks, and delete the emptied
     rows."""
+    if counters.state.level >= 7 and counters.state.clock is not None:
+        counters.state.collected_ms = counters.state.clock.latest_ms
     start = space_key(space, Kind.TRASH)
     stop = prefix_range_end(start)
     row = counters.rows.first(start, stop)

@@ -212,7 +212,7 @@ def abort_upload(counters: Counters, bucket: Bucket, command: AbortUpload) -> Re
     found = find_upload(counters, bucket, command.key, command.upload_id)
     if isinstance(found, Failed):
         return found
-    created_ms = found.upload.created_ms
+    created_ms = counters.state.expiry_time_of(found.upload.created_ms)
     if command.made_before_ms is not None and created_ms >= command.made_before_ms:
         return refused("NotStale", f"the upload was begun at {created_ms}, not before {command.made_before_ms}")
     if command.made_before_ms is not None and command.lifecycle != bucket.lifecycle:

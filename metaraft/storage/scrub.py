@@ -267,7 +267,7 @@ class Scrub:
 
         The inode is compared because a copy of a database contains the saved progress of its source.
         """
-        is_recent = _wall_ms() - bookmark.began_ms - bookmark.took_ms <= 1000 * PAUSED_S_MAX
+        is_recent = abs(_wall_ms() - bookmark.began_ms - bookmark.took_ms) <= 1000 * PAUSED_S_MAX
         here = self._inode, self._index, set_hash_to_bytes(self._set_hash)
         return is_recent and (bookmark.inode, bookmark.index, bookmark.set_hash) == here
 

@@ -75,6 +75,18 @@ def test_no_host_starts_a_scheduled_backup(site):
     site.follow()
 
 
+@repairs("backups", "its date is in the future", "backup add")
+def test_no_host_replaces_a_backup_that_a_wrong_clock_has_dated(site):
+    steward.POLL_S = 3600
+    site.start()
+    site.servers[0].host.offset_s = 86_400
+    back_up(site, "--every=1d")
+    site.servers[0].host.offset_s = 0
+    site.problem()
+    assert site.status()["backups"][0]["age_s"] is None
+    site.follow()
+
+
 @repairs("backups", "did not finish", "backup add")
 def test_old_runs_were_not_removed(site):
     site.start()

@@ -251,13 +251,15 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
         return
     for one in facts.backups:
         kind = "incomplete" if one.lost_chunks else "full" if one.full else "only metadata"
-        none = "none since the restore" if facts.paused else "none yet"
+        none = (
+            f"{kind}, of unknown age" if one.dated_ahead else "none since the restore" if facts.paused else "none yet"
+        )
         last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
         every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
         # The backup's progress fraction covers only the object data, not the metadata.
         done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""
         running = "" if one.progress is None else f"; running{done}"
-        if one.age_s is not None or every or running:
+        if one.age_s is not None or one.dated_ahead or every or running:
             yield f"backup: {last}, in {escape_for_terminal(one.destination)}{every}{running}"
     if not any(one.full or one.every_s or one.progress is not None for one in facts.backups):
         yield "backup: no full backup; `trilith backup add FOLDER --full --every 1d` makes one each day"

@@ -213,4 +213,4 @@ def _print_verified_backup(found: BackupContents) -> None:
 
 
 def _format_backup_time(manifest: Manifest) -> str:
-    return datetime.fromtimestamp(manifest.state_time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    return datetime.fromtimestamp(manifest.date_ms / 1000, UTC).isoformat(timespec="milliseconds")

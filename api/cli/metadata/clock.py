@@ -25,7 +25,8 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
 
     Time that passed while the whole cluster was down does not count towards retention, because the cluster cannot
     distinguish downtime from a wrong clock. Check the clock, then use --confirm to make that time count. Object expiry
-    trusts a synchronized clock automatically after a downtime of up to ten days.
+    trusts a synchronized clock automatically after a downtime of up to ten days. With the setting
+    clock.trust_synchronized, all downtime counts once the clock is synchronized.
     """
     config = load_cluster_config(directory)
     found = run_with_members(config, _refresh_and_read_clock)

@@ -165,7 +165,7 @@ def print_recovery_report(findings: RecoveryFindings, *, as_json: bool) -> None:
         print_json(
             {
                 "cluster_id": state.cluster_id,
-                "complete_until": iso_time(state.state_time_ms),
+                "complete_until": iso_time(state.date_ms),
                 "sources": sources,
                 "disks": {disk_id: str(folder) for disk_id, folder in findings.disks.items()},
                 "missing_disks": findings.missing_disks,
@@ -179,7 +179,7 @@ def print_recovery_report(findings: RecoveryFindings, *, as_json: bool) -> None:
         )
         return
     extent = "with losses" if findings.losses.counts else "complete"
-    click.echo(f"Metadata of cluster {state.cluster_id}, {extent} up to {iso_time(state.state_time_ms)}:")
+    click.echo(f"Metadata of cluster {state.cluster_id}, {extent} up to {iso_time(state.date_ms)}:")
     click.echo(format_table([("", *one.values()) for one in sources]))
     click.echo(f"Disks:\n{format_table([('', *row) for row in _disk_rows(findings)])}")
     click.echo("Objects, with all versions and unfinished uploads:")
@@ -254,7 +254,7 @@ def _lost_change_warnings(findings: RecoveryFindings) -> Iterator[str]:
         yield "A majority of the members is on this host. Unless these are old copies, no acknowledged change is lost."
         return
     yield (
-        f"Changes after {iso_time(state.state_time_ms)} are lost, even if they were acknowledged. "
+        f"Changes after {iso_time(state.date_ms)} are lost, even if they were acknowledged. "
         "They may include a revoked key or a legal hold."
     )
     ahead = [one.path for one in own if one.kind != "member" and one.end.entry > state.index and not one.damage]

@@ -222,7 +222,7 @@ def _print_full_restore_result(
 def _print_metadata_restore_result(
     made: Config, found: BackupContents, lost: list[VerifiedAccessKey], folder: Path
 ) -> None:
-    when = datetime.fromtimestamp(found.snapshot.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
+    when = datetime.fromtimestamp(found.snapshot.date_ms / 1000, UTC).isoformat(timespec="seconds")
     click.echo(f"made cluster {made.cluster_id} in {folder}")
     click.echo(f"from the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
     print_lost_access_keys(lost)

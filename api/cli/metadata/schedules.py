@@ -12,7 +12,7 @@ from api.client.progress import escape_for_terminal
 from api.host.backup.opening import TARGET_PREFIX, canonical_destination, is_bucket_destination
 from api.host.session import run_with_admin
 from api.operator.admin.action import Admin
-from api.operator.admin.backup_schedules import list_schedules
+from api.operator.admin.backup_schedules import list_schedules, remove_schedule
 from api.operator.admin.schema import ListedSchedule, ScheduleList
 from cluster.config import Config
 from cluster.errors import Refused
@@ -75,9 +75,12 @@ def _schedule_row(one: ListedSchedule) -> tuple[str, ...]:
 
 @click.command(short_help="Stop the scheduled backups to a DESTINATION.")
 @click.argument("destination")
+@click.option("--forget", is_flag=True, help="Also remove DESTINATION from the status, even if it has no schedule.")
 @dir_option()
-def unschedule(destination: str, directory: str | None) -> None:
+def unschedule(destination: str, forget: bool, directory: str | None) -> None:
     """Stop the scheduled backups to DESTINATION. Existing backups are kept, and a running backup continues."""
-    command = SetBackupSchedule(canonical_destination(destination), None)
-    run_with_admin(load_cluster_config(directory), lambda admin: admin.meta.commit(command), quiet=True)
-    click.echo(f"no more backups to {escape_for_terminal(command.destination)} are scheduled")
+    name = canonical_destination(destination)
+    run_with_admin(
+        load_cluster_config(directory), lambda admin: remove_schedule(admin, name, forget=forget), quiet=True
+    )
+    click.echo(f"no more backups to {escape_for_terminal(name)} are scheduled")

@@ -150,6 +150,8 @@ def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) ->
         print_message(
             "members and disks apply new limits and timings only at their next start: restart one host at a time"
         )
+    if wanted.clock != config.clock:
+        print_message("members apply the clock setting only at their next start: restart one host at a time")
     sharing.finish(restarts)
     click.echo(f"changed {_summarize_setting_keys(values)}")
 

@@ -633,6 +633,10 @@ class Nodes:
             self.traced.unpark_all()
         return status
 
+    def are_all_introduced(self) -> bool:
+        """Return whether this process has sent the current revision to the daemons of all disks."""
+        return 0 < len(self.status()) <= len(self._introduced)
+
     async def _send_revision_and_feature_level(self, node: ChunkClient, boot: bytes) -> None:
         """Send the current metadata revision and feature level to a daemon, if the daemon has restarted or the level
         has changed."""

@@ -94,13 +94,12 @@ class Lifecycles:
             {name for rule in configuration.rules for name in rule.transition_classes} - space.classes.keys()
         ):
             raise Refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
-        at_ms = clock.expiry_clock.trusted_now_ms + days * self._cache.day_ms
-        locks_late_ms = clock.expiry_clock.trusted_now_ms - clock.trusted_now_ms
+        clock = clock.after(days * self._cache.day_ms)
         page = ScanStepResult([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
             if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX or page.rows >= PLAN_ROWS_MAX:
                 break
-            step = await scan_next_step(reader, bucket, rules, page.cursor, at_ms, locks_late_ms)
+            step = await scan_next_step(reader, bucket, rules, page.cursor, clock.expiry_clock.trusted_now_ms, clock)
             page = ScanStepResult(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
         return page
 

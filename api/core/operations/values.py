@@ -11,7 +11,7 @@ import msgspec
 from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey
 from api.runtime.http.records import record
-from api.runtime.http.version_ids import version_id_of
+from api.runtime.http.version_ids import normalize_for_idempotency_key, version_id_of
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
@@ -63,12 +63,13 @@ class NewObject[D: (ObjectDescription, MetadataChanges) = ObjectDescription]:
 
         A field that is not set contributes nothing, so that a release without that field computes the same key.
         """
+        lock = self.lock and normalize_for_idempotency_key(self.lock)
         if self.storage_class:
-            return self.acl, self.lock, self.encryption and self.encryption.fingerprint(), self.storage_class
+            return self.acl, lock, self.encryption and self.encryption.fingerprint(), self.storage_class
         if self.encryption is not None:
-            return self.acl, self.lock, self.encryption.fingerprint()
+            return self.acl, lock, self.encryption.fingerprint()
         if self.lock is not None:
-            return self.acl, self.lock
+            return self.acl, lock
         return () if self.acl is None else (self.acl,)
 
 

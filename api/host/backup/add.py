@@ -343,7 +343,7 @@ def _write_run_content(
     destination.write_previous_cluster_keys()
     manifest = save_backup(admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination))
     catalog = ChunkCatalog(destination, writes=True)
-    repair.scrub_packs(catalog, manifest.state_time_ms, everything=read)
+    repair.scrub_packs(catalog, manifest.date_ms, everything=read)
     with open_backup_rows(file, destination.count_progress) as rows:
         chunks = total = 0
         for _, size in referenced_chunks(rows):

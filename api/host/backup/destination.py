@@ -221,7 +221,7 @@ class Destination:
         metadata."""
         if (own := self.own_keys) is None:
             return None
-        since = datetime.fromtimestamp(run.metadata.state_time_ms // 1000, UTC)
+        since = datetime.fromtimestamp(run.metadata.date_ms // 1000, UTC)
         needed = sorted(key for one, key in self.keys.items() if one.hex() in run.cluster_keys and key not in own.all)
         return ClusterKeys(own.current, own.next, (*own.previous, *(PreviousKey(key, since) for key in needed)))
 

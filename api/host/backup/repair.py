@@ -73,7 +73,7 @@ class BackupScrubber:
         """Read back and verify the packs that are due for scrubbing in this backup run. Afterwards, `catalog` reports
         the damaged chunks as missing."""
         stored_bytes = sum(size for _, size, _ in catalog.packs()) + sum(run.metadata.size for run in self.runs)
-        interval_ms = abs(now_ms - self.runs[-1].metadata.state_time_ms) if self.runs else 0
+        interval_ms = abs(now_ms - self.runs[-1].metadata.date_ms) if self.runs else 0
         shares = min(SCRUB_PERIOD_MS // max(1, interval_ms), stored_bytes // SCRUB_BYTES_MIN)
         if everything or len(self.suspects) >= _DAMAGED_FILES_MAX:
             shares = 1

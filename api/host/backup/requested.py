@@ -49,7 +49,7 @@ def handle_backup_request(config: Config, request: BackupLs | BackupGet) -> Back
 
 def _list_backup_page(destination: Destination, request: BackupLs) -> BackupListing:
     runs = [
-        SavedRunFacts(one.name, iso_time_in_seconds(one.metadata.state_time_ms), one.is_intact)
+        SavedRunFacts(one.name, iso_time_in_seconds(one.metadata.date_ms), one.is_intact)
         for one in destination.list_runs({})
     ]
     with open_backup_run(destination, request.run or (runs[-1].name if runs else None)) as saved:

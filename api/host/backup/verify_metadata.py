@@ -168,4 +168,4 @@ def report_lost_objects(loss: LostContent) -> str:
 
 
 def format_run_time(run: RunManifest) -> str:
-    return datetime.fromtimestamp(run.metadata.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
+    return datetime.fromtimestamp(run.metadata.date_ms / 1000, UTC).isoformat(timespec="seconds")

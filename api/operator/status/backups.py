@@ -1,11 +1,13 @@
 """The backup section of the status: the last successful backup to each destination, running backups, and failures."""
 
+import re
 import time
 
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_bytes, human_seconds, plural
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
@@ -14,11 +16,16 @@ LATE_S = 300
 """The delay after which a scheduled backup that no host has started is reported as overdue. Within this delay, every
 host has had a chance to start the backup."""
 
+OLD_S = 8 * 86_400
+"""The age at which a backup without a schedule is reported. It allows for a weekly cron job."""
+
 INTERRUPTIONS_TOLERATED = 5
 """The number of consecutive interruptions of a backup that is tolerated.
 
 During a rolling upgrade, a backup may move from host to host and be interrupted on each.
 """
+
+_DATE = re.compile(r"\d{4}[\d_:T-]*")
 
 _CLUSTER_METRICS: tuple[MetricDefinition[list[BackupFacts]], ...] = (
     ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),
@@ -76,6 +83,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             )
         if not space.paused:
             _report_failed_or_overdue_backup(record, newest, found.now_ms, host, report)
+            if not _is_superseded(record, found.records):
+                _report_old_backup(record, now_ms, host, report)
 
 
 def host_with_backup(survey: StatusInputs, good: BackupRun | None) -> str | None:
@@ -92,6 +101,8 @@ def _build_backup_status(record: BackupRecord, now_ms: int) -> BackupFacts:
     facts = BackupFacts(record.destination, failures=record.failures)
     if (good := record.good) is not None:
         facts.age_s, facts.full = max(0, now_ms - good.began_ms) // 1000, good.full
+        if good.began_ms > now_ms + TOLERANCE_MS:
+            facts.age_s, facts.dated_ahead = None, True
         facts.outdated, facts.lost_chunks = bool(good.outdated_ms), good.progress.lost_chunks
         facts.mended_files, facts.damaged_runs = good.progress.repaired_files, good.progress.damaged_runs
     if (run := record.running) is not None:
@@ -123,6 +134,38 @@ def _report_last_successful_backup(
     if lost := run.progress.lost_chunks:
         text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that could not be read from any disk"
         report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
+
+
+def _is_superseded(record: BackupRecord, records: tuple[BackupRecord, ...]) -> bool:
+    """Return whether a later backup replaces one without a schedule.
+
+    Any backup replaces one that has only metadata. A full backup is replaced by one whose destination differs only in
+    a date or another long number, so a local backup never hides the age of an off-site backup.
+    """
+    if (good := record.good) is None or record.schedule is not None:
+        return False
+    undated = _DATE.sub("", record.destination)
+    return any(
+        not good.full or (other.good.full and _DATE.sub("", other.destination) == undated)
+        for other in records
+        if other.good is not None and other.good.revision > good.revision
+    )
+
+
+def _report_old_backup(record: BackupRecord, now_ms: int, host: str | None, report: SectionReport) -> None:
+    """Report a last backup that is old, or whose age is unknown because its date is in the future."""
+    good, schedule, destination = record.good, record.schedule, record.destination
+    if good is None:
+        return
+    command = () if record.running else ("backup", "add", destination if good.full else "NEW_FOLDER", "--full")
+    age_s = (now_ms - good.began_ms) // 1000
+    if good.began_ms > now_ms + TOLERANCE_MS:
+        text = f"the age of the last backup to {destination} is unknown: its date is in the future"
+        report.add("degraded" if schedule and not record.running else "advice", text, *command, host=host)
+    # A scheduled backup that is not running is reported as failed or late.
+    elif age_s >= OLD_S + (schedule.every_s if schedule else 0) and (record.running or not schedule):
+        text = f"the last backup to {destination} is old: it began {human_seconds(age_s)} ago"
+        report.add("advice", text + ("" if schedule else ", and has no schedule"), *command, host=host)
 
 
 def _report_failed_or_overdue_backup(

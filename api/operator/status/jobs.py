@@ -37,7 +37,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     """Report each running job."""
     found = []
     for job in await running_jobs(survey.calls):
-        scope, counts, idle_s = job.scope, job.counts, max(0, int(time.time() - job.changed_ms / 1000))
+        scope, counts, idle_s = job.scope, job.counts, int(abs(time.time() - job.changed_ms / 1000))
         found.append(JobFacts(job.job_id, scope.kind, scope.bucket, counts.changed, counts.skipped, idle_s, job.error))
         text = f"job {job.job_id}, a {scope.kind} of the bucket {scope.bucket}: {plural(counts.changed, 'key')} done"
         text += f", {counts.skipped:,} skipped" if counts.skipped else ""

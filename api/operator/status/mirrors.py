@@ -63,7 +63,7 @@ def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Sec
     elif mirror.behind_s >= FAILING_S:
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
         add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list", is_effect=True)
-    if (repaired := mirror.mended) and time.time() - repaired.time_ms / 1000 < REPAIRED_S:
+    if (repaired := mirror.mended) and abs(time.time() - repaired.time_ms / 1000) < REPAIRED_S:
         text = repaired.describe(name) + ("" if repaired.is_copy else "; check its drive")
         is_plain = repaired.is_copy and not repaired.doubt
         report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=repaired.time_ms)

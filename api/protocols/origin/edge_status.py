@@ -17,7 +17,7 @@ def describe_edges(found: EdgesFound) -> list[EdgeFacts]:
 
 def _describe_edge(edge: Edge, now_ms: int) -> EdgeFacts:
     report = edge.report or EdgeReport()
-    silent_s = None if edge.report is None else max(0, now_ms - edge.seen_ms) // 1000
+    silent_s = None if edge.report is None else abs(now_ms - edge.seen_ms) // 1000
     reads = report.hits + report.misses
     return EdgeFacts(
         name=edge.name,

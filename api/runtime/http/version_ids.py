@@ -5,6 +5,7 @@ from copy import replace
 from typing import Any, Protocol
 
 from cluster.errors import Refused
+from metaraft.protocol.locks import Retention
 from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.originals import NULL_VERSION_ID, is_version_id, version_id
 
@@ -40,14 +41,18 @@ def selector_version_id(which: VersionSelector) -> str:
 
 
 def normalize_for_idempotency_key(value: Any) -> object:
-    """Normalize the version selectors (`VersionSelector`) in a value, for use in an idempotency key.
+    """Normalize the version selectors (`VersionSelector`) and retentions in a value, for an idempotency key.
 
     A version id that releases below feature level 5 support gets the form that it has in those releases. So a retry
     during an upgrade still finds the result of the first attempt.
     """
     if isinstance(value, VersionSelector):
         return value if value.revision == 0 else (value.revision,)
-    names = [name for name in ("which", "version", "name", "source") if hasattr(value, name)]
+    if isinstance(value, Retention):
+        return value.mode, value.until_ms
+    names = [
+        name for name in ("which", "version", "name", "source", "new", "lock", "retention") if hasattr(value, name)
+    ]
     return (
         replace(value, **{name: normalize_for_idempotency_key(getattr(value, name)) for name in names})
         if names

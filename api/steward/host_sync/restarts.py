@@ -2,12 +2,13 @@
 
 A change leaves a marker file in the folder `run`. A process is out of date if it started before the marker was written.
 The API processes of all hosts restart one after another (`api.steward.host_sync.restart_order`). Members and chunk
-daemons are not restarted. They only read limits and timings, and the status lists each host that needs a restart for
-those.
+daemons are not restarted. They only read limits, timings and the clock setting, and the status lists each host that
+needs a restart for those.
 """
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -22,7 +23,7 @@ _CHECK_S = 1.0
 _SETTINGS_MARKER = "settings.changed"
 _LIMITS_MARKER = "limits.changed"
 
-_STARTED = time.time()  # taken at import, which precedes the reading of the configuration
+_STARTED = time.time(), time.monotonic()  # taken at import, which precedes the reading of the configuration
 
 
 def mark_processes_outdated(before: Config, after: Config) -> None:
@@ -30,8 +31,11 @@ def mark_processes_outdated(before: Config, after: Config) -> None:
     run = Path(after.base, RUN_NAME)
     if after != before:
         run.mkdir(mode=0o700, exist_ok=True)
-        if (after.limits, after.timings) != (before.limits, before.timings):
+        if (after.limits, after.timings, after.clock) != (before.limits, before.timings, before.clock):
             (run / _LIMITS_MARKER).touch()
+            # The marker names the running supervisor by the time of its file, which holds even if the clock is set.
+            with suppress(FileNotFoundError):
+                os.utime(run / _LIMITS_MARKER, ns=2 * ((run / PID_FILE).stat().st_mtime_ns,))
         (run / _SETTINGS_MARKER).touch()
 
 
@@ -39,13 +43,13 @@ def needs_restart(config: Config) -> bool:
     """Return whether processes of this host use outdated settings, and will not restart automatically."""
     run = Path(config.base, RUN_NAME)
     if read_pid(run / PID_FILE) is None:
-        return _modified_at(run / _SETTINGS_MARKER) > _STARTED
-    return _modified_at(run / _LIMITS_MARKER) > _modified_at(run / PID_FILE)
+        return _modified_at(run / _SETTINGS_MARKER) > _started_s()
+    return _modified_at(run / _LIMITS_MARKER) == _modified_at(run / PID_FILE)
 
 
 def has_outdated_settings(config: Config) -> bool:
     """Return whether the settings have changed since this process started."""
-    return _STARTED < _modified_at(Path(config.base, RUN_NAME, _SETTINGS_MARKER)) <= time.time()
+    return _started_s() < _modified_at(Path(config.base, RUN_NAME, _SETTINGS_MARKER)) <= time.time()
 
 
 async def wait_until_settings_change(config: Config, report: WorkerStates) -> None:
@@ -64,6 +68,13 @@ async def wait_until_settings_change(config: Config, report: WorkerStates) -> No
             return
         else:
             report.is_unsupervised = True
+
+
+def _started_s() -> float:
+    """Return when this process started, corrected if the wall clock has been set back since."""
+    wall_s, monotonic_s = _STARTED
+    corrected_s = time.time() - (time.monotonic() - monotonic_s)
+    return corrected_s if corrected_s < wall_s - 1 else wall_s
 
 
 def _modified_at(file: Path) -> float:

@@ -11,7 +11,9 @@ versions, and keeps a copy of its cluster keys. If the log lacks such an item, t
 shares it.
 """
 
+import math
 import os
+import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -47,6 +49,8 @@ APPLIED_FILE = "shared.json"
 
 RENEWAL_CHECK_S = 3600.0
 """How often an API process checks whether the certificate for clients needs renewal."""
+
+_CLOCK_POLL_S = 4.0
 
 
 class _AppliedItems(msgspec.Struct, frozen=True):
@@ -217,8 +221,23 @@ def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient)
     return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
 
 
-async def renew_certificate(config: Config) -> float:
-    """Renew this host's certificate for clients if that is due, and return the seconds until the next check."""
+class CertificateRenewal:
+    """Checks the certificate for clients once per hour of the wall clock. So a certificate that was issued under a
+    wrong clock is replaced as soon as the clock is corrected."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._checked_s = -math.inf
+
+    async def step(self) -> float:
+        if abs((now_s := time.time()) - self._checked_s) >= RENEWAL_CHECK_S:
+            await renew_certificate(self._config)
+            self._checked_s = now_s
+        return _CLOCK_POLL_S
+
+
+async def renew_certificate(config: Config) -> None:
+    """Renew this host's certificate for clients if that is due."""
 
     def renew() -> None:
         with _lock_shared_files(config):
@@ -226,7 +245,6 @@ async def renew_certificate(config: Config) -> float:
 
     if ((folder := config.path(config.identity.tls)) / public.CA_KEY).exists():
         await trio.to_thread.run_sync(renew)
-    return RENEWAL_CHECK_S
 
 
 def hosts_not_up_to_date(synced: SyncState, versions: Mapping[str, int]) -> list[str]:

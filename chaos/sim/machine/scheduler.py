@@ -33,6 +33,7 @@ class Host:
     offset_s: float = 0.0
     booted_at: float = -10.0
     is_on: bool = True
+    has_time_daemon: bool = True
 
 
 @dataclass(eq=False)

@@ -11,6 +11,7 @@ import os
 import pkgutil
 import re
 import sys
+import time
 import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache, partial
@@ -85,10 +86,9 @@ def _replace_system_calls() -> None:
     """Replace the system calls that the product makes through the C library, or on resources that all simulated hosts
     would share."""
     from chunkd.protocol.cached_files import folder_for_cached_reads
-    from cluster import disk, installed, process, work_folder
+    from cluster import disk, installed, process, wall_clock, work_folder
     from cluster.rpc.shared_memory import SharedMemory
     from metaraft.rows import cold_pages, lock_table
-    from metaraft.server import state_clock
 
     replace_in_all_modules(disk.allocate, files.allocate)
     replace_attributes(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), set_direct_io=do_nothing)
@@ -101,7 +101,10 @@ def _replace_system_calls() -> None:
     replace_in_all_modules(process.release_freed_memory, do_nothing)
     replace_in_all_modules(process.set_database_pages_locked, do_nothing)
     replace_in_all_modules(installed.install_import_version_guard, do_nothing)
-    replace_in_all_modules(state_clock.is_wall_clock_synchronized, lambda: not WORLD.process.host.offset_s)
+    replace_in_all_modules(
+        wall_clock.is_wall_clock_synchronized,
+        lambda: WORLD.process.host.has_time_daemon and not WORLD.process.host.offset_s,
+    )
     roots = work_folder.work_folder_roots
     replace_in_all_modules(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
     replace_attributes(cold_pages, count_major_faults=lambda: 0)
@@ -163,7 +166,7 @@ def _make_globals_process_local() -> None:
     from cluster.node_keys import peer_check
 
     WORLD.make_process_local(idle, "_process", idle._IdleState)
-    WORLD.make_process_local(restarts, "_STARTED", wall_time)
+    WORLD.make_process_local(restarts, "_STARTED", lambda: (wall_time(), time.monotonic()))
     WORLD.make_process_local(failover, "_failed_at", dict)
     WORLD.make_process_local(_config, "_CONFIG", partial(copy.copy, _config._CONFIG))
     for cached in (peer_check.peer_check_for_tls_folder, host_ceiling._open_limiter):

@@ -9,6 +9,7 @@ from typing import ClassVar
 
 import msgspec
 
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.command_and_query import Command, Done
 
 DESTINATIONS_MAX = 16
@@ -109,6 +110,11 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
         if self.failed is not None:
             return self.failed.ended_ms + min(RETRY_MS << min(self.failures - 1, 16), RETRY_MS_MAX, every_ms)
         return self.good.began_ms + every_ms if self.good is not None and self.good.full else self.scheduled_ms
+
+    def is_schedule_ahead(self, now_ms: int) -> bool:
+        """Return whether `due_ms` was computed from a date in the future. From level 7 on, a backup is then due."""
+        since_ms = self.good.began_ms if self.good is not None and self.good.full else self.scheduled_ms
+        return self.schedule is not None and (self.failed.ended_ms if self.failed else since_ms) > now_ms + TOLERANCE_MS
 
 
 class StartBackup(Command[Done], frozen=True, tag="start_backup"):

@@ -4,6 +4,7 @@ from typing import ClassVar
 
 import msgspec
 
+from metaraft.protocol.clock import Clock
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket
 
@@ -66,6 +67,7 @@ class LifecycleScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
     totals: LifecycleTotals
     passed_ms: int
     cursor: int | None
+    clock: Clock | None = None
 
 
 class KeysSampled(msgspec.Struct, frozen=True, tag="keys_sampled"):

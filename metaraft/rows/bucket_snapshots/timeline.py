@@ -161,7 +161,7 @@ def oldest_history_time(bucket: Bucket, timeline: Timeline, state: State) -> int
     if not timeline.eras:
         return None
     pinned = (point.time_ms for point in timeline.pins if not point.revision)
-    return max(timeline.eras[0].since_ms, min([state.passed_ms - bucket.history_ms, *pinned]))
+    return max(timeline.eras[0].since_ms, min([state.date_before(bucket.history_ms), *pinned]))
 
 
 def find_revision_at_time(

@@ -4,6 +4,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from metaraft.protocol.clock import DATE_RANGES_LEVEL
 from metaraft.protocol.commands.feeds import TRIMMED_CHANGES_MAX, TrimFeed
 from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription
 from metaraft.protocol.results import Result, TrimDone
@@ -55,11 +56,14 @@ def _select_changes_to_trim(
     """
     delivered = _lowest_cursor(subscriptions)
     expendable = _lowest_cursor([one for one in subscriptions if one.subscriber.blocks])
-    before_ms = counters.state.passed_ms - command.retention_ms
+    state = counters.state
+    before_ms = (state.expiry_ms if state.level >= DATE_RANGES_LEVEL else state.passed_ms) - command.retention_ms
     chosen: list[Change] = []
     for _, value in islice(feed_changes_after_cursor(counters.rows, space, feed.bucket_id, 0), TRIMMED_CHANGES_MAX):
         change = decode_change(value)
-        is_outdated = change.revision <= feed.floor or feed.state != "on" or change.time_ms < before_ms
+        is_outdated = (
+            change.revision <= feed.floor or feed.state != "on" or state.expiry_time_of(change.time_ms) < before_ms
+        )
         if not (is_outdated and change.revision <= delivered):
             if change.offset >= command.offset_min:
                 return chosen, False

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     ChangeAccessKey,
@@ -166,9 +167,10 @@ def record_access_key_last_use(writer: Writer, space: int, command: ReportKeyUse
     for use in command.uses.values():
         if max(len(use.service), len(use.region)) > _USE_TEXT_CHARACTERS_MAX:
             return refused("BadCommand", f"a service or region has at most {_USE_TEXT_CHARACTERS_MAX} characters")
+    future_ms = writer.state.date_ms + TOLERANCE_MS if writer.state.level >= 7 else 2**64  # from a wrong clock
     for name, use in command.uses.items():
         key = _find_access_key(writer, name)
-        if key is not None and (key.used is None or key.used.used_ms < use.used_ms):
+        if key is not None and (key.used is None or not use.used_ms <= key.used.used_ms <= future_ms):
             put_access_key(writer, msgspec.structs.replace(key, used=use))
     return done_without_change(writer, space)
 

@@ -133,3 +133,17 @@ def test_a_hard_drive_is_scrubbed_in_the_order_of_its_files_across_a_restart(tmp
     rest = {"nothing": names[5:], "full": sorted(names)}.get(event, names)
     assert verified[:-1] == names[:5] + rest  # the last step has begun the next scrub
     store.close()
+
+
+@pytest.mark.parametrize("boots_in_1970", [False, True])
+def test_a_scrub_keeps_its_period_on_a_server_that_runs_two_minutes_a_day(tmp_path, boots_in_1970):
+    store, verified, date = open_disk(tmp_path), [], Clock()
+    names = {put(store, random_bytes(5000)) for _ in range(30)}
+    for day in range(11):
+        date.now, clock = 0 if boots_in_1970 and day else 2e9 + day * DAY_S, Clock()
+        scrub = Scrub(store, verified.append, tmp_path / "disk", 10 * DAY_S, clock, date)
+        clock.run(scrub, 60)
+        date.now = 2e9 + day * DAY_S + 60
+        clock.run(scrub, 60)
+    assert {*verified} == names
+    assert len(verified) < 2 * len(names)

@@ -5,55 +5,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from metaraft.protocol.clock import PAUSE_MS_MAX, TOLERANCE_MS
-from metaraft.protocol.commands.steward import ConfirmClock, Touch
-from metaraft.protocol.envelope import Batch
+from metaraft.protocol.commands.steward import ConfirmClock
 from metaraft.protocol.iam.commands import CreateProfile
 from metaraft.protocol.iam.model import Entity, InstanceProfile
 from metaraft.protocol.iam.queries import GetEntity
-from metaraft.protocol.messages import encode
-from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import ListLifecycleScans
 from metaraft.query.current_time import RowsAtCurrentTime
 from metaraft.rows.lookups import read_cluster_state
 from metaraft.server.state_clock import StateClock
-from tests.metaraft.metadata import START_MS, Metadata, envelope, put, results, with_bucket
-
-HOUR_MS = 3_600_000
-TEN_YEARS_MS = 3653 * 24 * HOUR_MS
-
-
-class Leader:
-    """A state machine, and a leader whose wall clock is `wrong_ms` ahead of `real_ms`."""
-
-    def __init__(self, level=3):
-        self.metadata, self.real_ms, self.wrong_ms = with_bucket(Metadata(level)), START_MS, 0
-        self.is_synchronized = False
-        self.restart(0)
-
-    def restart(self, down_ms):
-        self.real_ms += down_ms
-        self.timer = StateClock(synchronized=lambda: self.is_synchronized)
-        self.timer.start_leading(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
-        self.do(Touch())
-
-    def run(self, duration_ms):
-        self.real_ms += duration_ms
-        self.do(Touch())
-
-    def do(self, command, key=None):
-        now, wall_ms, machine = self.real_ms / 1000, self.real_ms + self.wrong_ms, self.metadata.machine
-        stamp = self.timer.advance_state_time_ms(now, wall_ms)
-        sent = envelope(command, key or self.metadata.next_key(), stamp + 1000, version=machine.level)
-        applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.take_reading(now, wall_ms))))
-        machine.flush()
-        return results(applied)[0]
-
-    @property
-    def clock(self):
-        return self.metadata.ask(GetSpace()).space.clock
-
-    def date_ms(self):
-        return self.do(put("k")).created_ms
+from tests.metaraft.clock_leader import HOUR_MS, TEN_YEARS_MS, Leader
+from tests.metaraft.metadata import START_MS, put
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -68,7 +29,7 @@ def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_co
     leader.wrong_ms = 0
     leader.run(1000)
     assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_wall_offset_ms) == (leader.real_ms, 0)
-    assert leader.date_ms() == leader.real_ms < leader.metadata.machine.state_time_ms
+    assert leader.date_ms() == leader.real_ms == leader.metadata.machine.state_time_ms - restarts * TEN_YEARS_MS
     leader.do(CreateProfile(InstanceProfile("AIPA1", "account", "web")))
     assert leader.metadata.ask(GetEntity(Entity("profile", "account", "web"))).profile.created_ms == leader.real_ms
 

@@ -349,6 +349,7 @@ FIELDS_OF_6 = {
 }
 
 FIELDS_OF_7 = {
+    "Retention": ["running_until_ms", "dated_ms"],
     "SetScheme": ["restarts"],
     "RepairScan": ["outages"],
     "RepairProgress": ["tolerated"],
@@ -356,6 +357,7 @@ FIELDS_OF_7 = {
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
+
 UPLOAD = b"u" * 16
 
 

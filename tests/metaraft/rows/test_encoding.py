@@ -78,7 +78,7 @@ AccessKey=4 AccountCounts=4 AncestorCluster=2 AssembledBody=2 BacklogEntry=8 Bac
 BackupRun=10 BackupSchedule=2 Bucket=7 BucketDone=1 BucketEncryption=4 BucketJob=16 BucketLock=1 BucketNameRow=2
 Change=17 ChangeOrigin=5 ChangedFeeds=4 Checksum=2 Chunk=5 ChunkRef=4 ChunksConverted=2 Clock=2 Compression=3
 Conversion=3 Counts=8 DefaultRetention=3 DefinedClass=4 DeleteMarker=0 DeletionDone=4 Delivery=4 Difference=4 Disk=5
-Done=1 Edge=5 EdgeReport=9 Encryption=7 ErasureCoded=2 ExpiriesApplied=3 Failed=3 Feed=13 FeedGap=4 Frames=2
+DateRange=5 Done=1 Edge=5 EdgeReport=9 Encryption=7 ErasureCoded=2 ExpiriesApplied=3 Failed=3 Feed=13 FeedGap=4 Frames=2
 GarbageChunk=3 GarbageDropped=1 GarbageMarked=3 Grant=2 Group=6 HeadRevisions=2 HeldShare=3 HistoryEra=2 Inline=1
 InstanceProfile=7 JobDone=1 JobScope=8 JobStarter=3 KeyErased=2 KeyUse=3 LeaseGranted=1 LeaseRow=3 LifecycleScan=7
 LifecycleTotals=5 Link=14 Lock=2 ManagedPolicy=13 Membership=2 ObjectDone=9 ObjectRestored=2 ObjectsDeleted=3 Part=5
@@ -173,6 +173,8 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
         case ObjectDone():
             released = zip(value.__struct_fields__, released_fields(value), strict=False)
             return encode({"type": "object_done", **dict(released)})
+        case PreviousAttributes(tags, acl, lock) if lock and lock.retention:
+            return encode([tags, acl, [released_fields(lock.retention), lock.hold]])
         case Counts():
             return encode(dict(zip(value.__struct_fields__[:8], astuple(value), strict=False)))
         case BucketJob():

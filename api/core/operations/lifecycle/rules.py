@@ -80,7 +80,7 @@ class Rules:
 
     def __init__(self, configuration: Configuration, day_ms: int) -> None:
         enabled = [_CompiledRule(rule) for rule in configuration.rules if rule.status == "Enabled"]
-        self._day_ms = day_ms
+        self.day_ms = day_ms
         varies = configuration.transition_default_minimum_object_size == "varies_by_storage_class"
         self._take_small = _CLASSES_FOR_ANY_SIZE if varies else ()
         self.has_moves = any(rule.moves or rule.noncurrent_moves for rule in enabled)
@@ -179,7 +179,7 @@ class Rules:
         def before_ms(days: int) -> int:
             """Return the time before which a version must have been created to be `days` days old. This is the inverse
             of `_due_time_after_days`."""
-            return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
+            return max(-ALWAYS_MS, (passed_ms // self.day_ms - days) * self.day_ms)
 
         def size_threshold(storage_class: str = "") -> int:
             if storage_class and not self._is_large_enough_to_transition(rule, 0, storage_class):
@@ -233,7 +233,7 @@ class Rules:
                     yield from (rule for rule in by_tag.get(tag, ()) if rule.matches(size, tags))
 
     def _due_time_after_days(self, since_ms: int, days: int) -> int:
-        return (since_ms // self._day_ms + days + 1) * self._day_ms
+        return (since_ms // self.day_ms + days + 1) * self.day_ms
 
 
 def coldest_due_transition(

@@ -21,6 +21,7 @@ import msgspec
 
 from api.core.operations.lifecycle.rules import Rules, ScheduledAction, coldest_due_transition
 from api.runtime.http.version_ids import version_id_of
+from metaraft.protocol.clock import Clock
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import SCAN_RANGES_MAX, Action, Expiry
 from metaraft.protocol.locks import Lock
@@ -112,15 +113,17 @@ class _ScanPosition(msgspec.Struct, array_like=True):
 
 
 async def scan_next_step(
-    read: QueryRunner, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
+    read: QueryRunner, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, clock: Clock | None = None
 ) -> ScanStepResult:
     """Run one step of a lifecycle scan: find the expirations and transitions that are due at the time `passed_ms`, in
     the metadata rows after `cursor`, which is empty at the start.
 
-    An object lock's retention counts as expired `locks_late_ms` after its date.
+    The cluster's `clock` decides which retentions have ended, and corrects the ages of data with wrong dates.
     """
     position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
-    return await _LifecycleScanStep(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
+    return await _LifecycleScanStep(
+        read, bucket, rules, position, passed_ms, clock or Clock(passed_ms, passed_ms)
+    ).step()
 
 
 async def split_scan_into_key_ranges(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
@@ -145,14 +148,15 @@ async def split_scan_into_key_ranges(read: QueryRunner, bucket: str, rules: Rule
 
 class _LifecycleScanStep:
     def __init__(
-        self, read: QueryRunner, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
+        self, read: QueryRunner, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, clock: Clock
     ) -> None:
         self._read = read
         self._bucket = bucket
         self._rules = rules
         self._at = position
         self._passed_ms = passed_ms
-        self._unlocked_ms = unlocked_ms
+        self._clock = clock
+        self._has_leads = any(one.lead_ms for one in clock.ranges)
         self._due: list[DueAction] = []
         self._rows = self._skipped = 0
         self._locked = 0
@@ -177,6 +181,18 @@ class _LifecycleScanStep:
     def _rows_left_in_step(self) -> int:
         return max(1, STEP_ROWS - self._rows)
 
+    def _age_start_ms(self, date_ms: int, arrived_ms: int = 0) -> int:
+        """Return the time for expiry from which the age of data with this date counts.
+
+        The correction is in whole days, so that nothing expires before the midnight that `x-amz-expiration` names. An
+        imported date comes from another clock, so the correction stops at the time of the import, `arrived_ms`.
+        """
+        if not self._has_leads:
+            return date_ms
+        own_ms, day_ms = max(date_ms, arrived_ms), self._rules.day_ms
+        start_ms = own_ms - self._clock.lead_of_date_ms(own_ms) // day_ms * day_ms
+        return min(date_ms, start_ms) if arrived_ms > date_ms else start_ms
+
     async def _examine_uploads(self, prefix: str) -> bool:
         """Apply the lifecycle rules to one page of multipart uploads. Return whether more rows follow under the
         prefix."""
@@ -184,7 +200,7 @@ class _LifecycleScanStep:
         page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left_in_step))
         for upload in page.uploads:
             at.key, at.upload_id = upload.key, upload.upload_id
-            scheduled = self._rules.upload_expiration(upload.key, upload.created_ms)
+            scheduled = self._rules.upload_expiration(upload.key, self._age_start_ms(upload.created_ms))
             if scheduled is not None and scheduled.due_ms <= self._passed_ms:
                 self._due.append(
                     DueAction(Expiry("upload", at.key, scheduled.due_ms, upload_id=at.upload_id), scheduled.rule_id)
@@ -199,9 +215,11 @@ class _LifecycleScanStep:
         query = ListVersions(
             self._bucket, prefix, "", at.key, at.revision, limit=self._rows_left_in_step, with_details=True
         )
-        row_filter = LifecycleFilter(
-            self._rules.listing_filters_for_due_keys(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS
+        conditions = (
+            msgspec.structs.replace(one, before_ms=self._clock.dates_written_before(one.before_ms)[1])
+            for one in self._rules.listing_filters_for_due_keys(prefix, self._passed_ms)
         )
+        row_filter = LifecycleFilter(tuple(conditions), SKIPPED_PER_ROW * STEP_ROWS)
         page = await self._read(msgspec.structs.replace(query, sieve=row_filter, last_key=at.last_key))
         for version in page.versions:
             if version.latest:
@@ -224,7 +242,7 @@ class _LifecycleScanStep:
         """
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
-            since_ms = kept.noncurrent_since_ms(version)
+            since_ms = self._age_start_ms(kept.noncurrent_since_ms(version), version.arrived_ms)
             scheduled = self._rules.noncurrent_version_expiration(
                 version.key, since_ms, kept.count - 1, size, version.tags
             )
@@ -251,7 +269,7 @@ class _LifecycleScanStep:
         )
 
     def _examine_current_version(self, version: ListedVersion, versioning: Versioning) -> None:
-        facts = version.key, version.created_ms, version.size, version.tags
+        facts = version.key, self._age_start_ms(version.created_ms, version.arrived_ms), version.size, version.tags
         scheduled = self._rules.current_version_expiration(*facts)
         is_removed = version.null and versioning != "enabled" and scheduled and scheduled.due_ms <= self._passed_ms
         if self._rules.has_moves and not is_removed:
@@ -265,7 +283,9 @@ class _LifecycleScanStep:
         at, kept = self._at, self._at.kept
         at.kept = None
         if kept is not None and kept.count == 1 and kept.is_marker:
-            scheduled = self._rules.delete_marker_expiration(at.key, kept.created_ms)
+            scheduled = self._rules.delete_marker_expiration(
+                at.key, self._age_start_ms(kept.created_ms, kept.arrived_ms)
+            )
             if scheduled is not None and scheduled.due_ms <= self._passed_ms:
                 expiry = Expiry("marker", at.key, scheduled.due_ms, kept.revision)
                 self._due.append(DueAction(expiry, scheduled.rule_id, version_id=version_id_of(kept)))
@@ -279,7 +299,7 @@ class _LifecycleScanStep:
             return False
         # Object lock prevents neither a storage class transition nor the creation of a delete marker.
         removes = action == "noncurrent" and not scheduled.storage_class
-        if removes and _is_protected_by_object_lock(version.lock, self._unlocked_ms):
+        if removes and _is_protected_by_object_lock(version.lock, self._clock):
             self._locked += 1
             return False
         facts = version.revision, scheduled.tags, successor, scheduled.newer
@@ -288,12 +308,12 @@ class _LifecycleScanStep:
         return True
 
 
-def _is_protected_by_object_lock(lock: Lock | None, passed_ms: int) -> bool:
-    """Return whether a legal hold or a retention protects a version at the time `passed_ms`.
+def _is_protected_by_object_lock(lock: Lock | None, clock: Clock) -> bool:
+    """Return whether a legal hold or a retention protects a version.
 
     The state machine checks object locks itself. This check only keeps deletions that would be refused out of the Raft
     log and out of a lifecycle plan.
     """
     return lock is not None and (
-        bool(lock.hold) or (lock.retention is not None and lock.retention.until_ms > passed_ms)
+        bool(lock.hold) or (lock.retention is not None and not clock.has_retention_ended(lock.retention))
     )

@@ -32,7 +32,7 @@ async def test_status_names_the_command_that_lets_gained_time_count(monkeypatch)
         true_ns = time.time_ns
         monkeypatch.setattr(time, "time_ns", lambda: true_ns() + THREE_DAYS_S * 10**9)
         [note] = await notes()
-        assert note.startswith("retention and expiry are 3 days late")
+        assert note.startswith("retention and expiry are up to 3 days late")
         assert note.endswith("trilith clock --confirm")
         assert (await clock("--confirm", given="n\n")).exit_code == 1
         shown = json.loads((await clock()).stdout)

@@ -1,12 +1,18 @@
 """Each host renews its own copy of the shared certificate for clients."""
 
 import ssl
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
 
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
+from api.steward.host_sync import sharing
 from api.steward.host_sync.items import item_has_content, read_shared_item, write_shared_items
 from api.steward.host_sync.sharing import renew_certificate
+from cluster import identity
 from cluster.config import Config
 from cluster.host_files import CERTIFICATE
 from cluster.identity import make_self_signed_certificate
@@ -44,3 +50,19 @@ def test_a_running_command_accepts_the_renewed_certificate(tmp_path):
         access = ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=known)
         with Client(access) as client:
             assert client.call("GET", "/").status == 200
+
+
+@pytest.mark.parametrize("year", [1970, 2090])
+async def test_certificates_from_a_wrong_clock_are_valid_once_it_is_corrected(tmp_path, monkeypatch, year):
+    renewal = sharing.CertificateRenewal(Config(format=1, cluster_id="c", base=str(tmp_path)))
+    wrong = datetime(year, 1, 1, tzinfo=UTC)
+    with monkeypatch.context() as patch:
+        for module in (identity, public):
+            patch.setattr(module, "datetime", SimpleNamespace(now=lambda _zone: wrong))
+        patch.setattr(sharing, "time", SimpleNamespace(time=wrong.timestamp))
+        public.install_or_issue_certificate(tmp_path / "tls", public.PublicAccess("https://s3.example.com"), [])
+        await renewal.step()
+    await renewal.step()
+    for name in (public.CERTIFICATE, public.CA_CERTIFICATE):
+        found = x509.load_pem_x509_certificate((tmp_path / "tls" / name).read_bytes())
+        assert found.not_valid_before_utc < datetime.now(UTC) < found.not_valid_after_utc

@@ -20,7 +20,7 @@ function Destination({ backup, paused, session }) {
   return html`
     <tr>
       <th scope="row" class="break">${isBrowsable ? html`<a href=${routeUrl(["backup"], { destination })} title="Browse this backup and restore objects">${destination}</a>` : destination}</th>
-      <td data-name="Last good backup"><span>${age === null ? (paused ? "none since the restore" : "none yet") : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
+      <td data-name="Last good backup"><span>${age === null ? (backup.dated_ahead ? "of unknown age" : paused ? "none since the restore" : "none yet") : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
       <td data-name="Schedule">${every ? `every ${duration(every)}${paused ? ", paused" : ""}` : "none"}</td>
       <td data-name="Latest run" class="break">${progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`}</td>
     </tr>
