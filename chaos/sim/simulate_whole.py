@@ -69,6 +69,9 @@ REST = "rest"
 """The name of a fault that runs after all others: the clients have left, the idle stewards hold long leases, and then a
 host returns with empty drives."""
 
+CALENDAR_DAYS = {"year": 365, "weeks": 42}
+"""The choices that replace all others with the scenario of `chaos.sim.whole.year`, and their lengths."""
+
 _NEED_FOUR_DRIVES = frozenset(
     {
         "damaged-page",
@@ -80,6 +83,7 @@ _NEED_FIXED_DRIVES = frozenset({"older-copy", "forked-copy", "damaged-page", "co
 
 CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
 CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,), HARD_DRIVES: LAYOUTS}
+CHOICES |= dict.fromkeys(CALENDAR_DAYS, (ONE_FOLDER,))
 
 
 class SeedPlan(NamedTuple):
@@ -115,6 +119,11 @@ class SeedRequest(msgspec.Struct, frozen=True):
     coverage: bool = False
     scenario: tuple[str, ...] = ()
 
+    @property
+    def days(self) -> int:
+        """The length of the chosen calendar scenario, or 0."""
+        return max((CALENDAR_DAYS.get(name, 0) for name in self.choices), default=0)
+
     def plan(self) -> SeedPlan:
         """Return the plan of this seed. The seed picks a cluster layout that fits the user's `choices`.
 
@@ -127,6 +136,10 @@ class SeedRequest(msgspec.Struct, frozen=True):
         if not layouts or len(DISASTERS.keys() & self.choices) > 1 or _excluded_by(drives).intersection(self.choices):
             raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
         layout = layouts[self.seed % len(layouts)]
+        if self.days:
+            if len(names := {*self.choices} - {layout}) > 1:
+                raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
+            return SeedPlan(layout, [*names], [], [])
 
         def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
             if {*self.choices} - {layout, HARD_DRIVES, *_DRIVE_CHOICES}:

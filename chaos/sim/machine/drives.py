@@ -133,7 +133,7 @@ class Drive:
         self._moves: list[_UnsyncedEntryChange] = []
         self._numbers = itertools.count()
         for one in (folder, attic):
-            one.mkdir(parents=True)
+            one.mkdir(parents=True, exist_ok=True)
         self.inode(str(folder)).touch()
         self._attic_path, self._attic = attic, self.inode(str(attic))
 

@@ -24,6 +24,7 @@ from chunkd.store import compaction
 from chunkd.store.compaction import Compaction
 from chunkd.store.locks import GroupFsync
 from chunkd.store.pack_writer import PackWriter
+from chunkd.store.scrub import Scrub
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from chunkd.store.writer import FileWriter
@@ -34,6 +35,9 @@ from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.mirror.effects import classify_log_entry_effect
 from metaraft.mirror.writer import MirrorWriter
+from metaraft.protocol.clock import Clock
+from metaraft.protocol.commands.backups import BackupRecord
+from metaraft.protocol.locks import Retention
 from metaraft.raft.messages import VoteResponse
 from metaraft.rows.tree import GapVerifier
 from metaraft.server.peer_histories import PeerHistories
@@ -297,3 +301,27 @@ def _(original: Any, survey: Any, *, is_blocked: bool) -> Any:
     if sum(one.state == "ok" for one in survey.facts.chunkds) >= 2:
         return "Clients are served, and no data is at risk"
     return original(survey, is_blocked=is_blocked)
+
+
+@_whole_product_mutant("unlocks by the wall clock", Clock, "has_retention_ended", "the clock", "weeks")
+def _(original: Any, self: Clock, retention: Retention) -> bool:
+    """a retention ends as soon as the wall clock shows its date"""
+    return retention.until_ms <= self.wall_ms
+
+
+@_whole_product_mutant("counts ages from wrong dates", Clock, "lead_of_date_ms", "the clock", "weeks")
+def _(original: Any, self: Clock, date_ms: int) -> int:
+    """a date that a clock gave while it was ahead is not corrected"""
+    return min(0, int(original(self, date_ms)))
+
+
+@_whole_product_mutant("waits for a backup of the future", BackupRecord, "is_schedule_ahead", "the clock", "weeks")
+def _(original: Any, self: BackupRecord, now_ms: int) -> bool:
+    """the next backup is due one interval after the last one's date, even if that date is in the future"""
+    return False
+
+
+@_whole_product_mutant("scrubs by uptime", Scrub, "_advance_schedule", "the clock", "weeks")
+def _(original: Any, self: Scrub, now: float) -> None:
+    """a restart forgets the part of the scrub that was due"""
+    self.pace.advance(now, self._store.count)

@@ -48,17 +48,21 @@ def main() -> None:
     product.install()
     from chaos.sim.simulate_whole import SeedRequest, SeedResult
     from chaos.sim.whole.run import run_seed_and_exit
+    from chaos.sim.whole.year import CONTINUE_EXIT_CODE
 
     _remove_abandoned_folders()
     for line in requests:
         request = msgspec.json.decode(line, type=SeedRequest)
         with _seed_directory(request.seed) as folder:
-            ended, running = posix.pipe()
-            if (child := posix.fork()) == 0:
-                _configure_seed_process()
-                run_seed_and_exit(request, folder)
-            posix.close(running)
-            code = _wait_for_seed_process(child, ended)
+            code = CONTINUE_EXIT_CODE
+            while code == CONTINUE_EXIT_CODE:
+                shutil.rmtree(folder / "attic", ignore_errors=True)  # the files that an earlier process has removed
+                ended, running = posix.pipe()
+                if (child := posix.fork()) == 0:
+                    _configure_seed_process()
+                    run_seed_and_exit(request, folder)
+                posix.close(running)
+                code = _wait_for_seed_process(child, ended)
         if code:  # a kill is a failure too, because the kernel kills a process that leaks memory
             killed = f"was killed by another program, or for exceeding {CPU_S_MAX} s of CPU time"
             how = killed if code == -signal.SIGKILL else f"exited with code {code}"

@@ -29,7 +29,7 @@ from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
 from chaos.sim.whole.transcript import Transcript, process_label
 from chunkd import upkeep
 from chunkd.store import packs
-from cluster.config import FILE_NAME, Config, dump, load
+from cluster.config import FILE_NAME, ClockConfig, Config, dump, load
 from cluster.disk import write_file
 from cluster.errors import OutcomeUnknown
 from cluster.exit_codes import RoleExit
@@ -135,6 +135,7 @@ class Cluster:
         self._timings |= {"horizon_s": 4.0, "renew_s": 1.0}
         self._timings |= dict.fromkeys(("trash_s", "compacted_pack_s") if rng.random() < 0.7 else (), 0.0)
         self._timings["absent_after_s"] = rng.choice((5.0, 900.0))
+        self._clock = ClockConfig()
         hosts, drives = {ONE_FOLDER: (1, 1), FOUR_DRIVES: (1, 4), THREE_HOSTS: (3, rng.choice((1, 1, 2)))}[layout]
         self.servers = [self._new_server(number, drives) for number in range(1, hosts + 1)]
         self.directory = self.servers[0].folder
@@ -162,13 +163,17 @@ class Cluster:
         self.erasures += 1
         drive.swap_contents(contents) if contents else drive.erase()
 
+    def use_default_timings(self, *, trusts_clock: bool) -> None:
+        """Make `start` create the cluster without shortened periods, and with this `clock.trust_synchronized`."""
+        self._timings, self._clock = {}, ClockConfig(trust_synchronized=trusts_clock)
+
     def start(self, *, drives: int | None = None, has_ssd: bool = False) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives. With `has_ssd`,
         its first drive is the metadata drive."""
         replace_attributes(create, dump=self._dump_config_with_seed_settings)
         # Enables frequent saving of the pack table (the index of packed chunks); by default, only large disks save it,
         # and rarely.
-        if WORLD.random.random() < 0.5:
+        if self._timings and WORLD.random.random() < 0.5:
             replace_attributes(packs, SAVE_CHANGES_MIN=5)
             replace_attributes(upkeep, MAINTENANCE_INTERVAL_S=3.0, STARTUP_GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
@@ -188,7 +193,7 @@ class Cluster:
 
     def _dump_config_with_seed_settings(self, config: Config) -> str:
         limits, timings = changed(config.limits, **self._limits), changed(config.timings, **self._timings)
-        return dump(changed(config, limits=limits, timings=timings))
+        return dump(changed(config, limits=limits, timings=timings, clock=self._clock))
 
     def _check_process_exit(self, process: Process) -> None:
         """Check an exited process: a node may fail only because of its drive, or because a fault has killed a process

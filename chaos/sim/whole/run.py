@@ -15,6 +15,8 @@ The message of a violation begins with the name of its check:
     votes             a member forgot a vote that it had sent
     disaster          a backup, its restore or a recovery failed
     progress          the seed does not finish
+
+`chaos.sim.whole.year` has a scenario with additional checks.
 """
 
 import pkgutil
@@ -71,6 +73,7 @@ from chaos.sim.whole.faults import Faults
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
 from chaos.sim.whole.loss_claims import LossClaimChecker
 from chaos.sim.whole.transcript import Transcript
+from chaos.sim.whole.year import DAY_S, Year
 from cluster.process import raise_open_files_limit
 
 INTERVAL_S = 0.3
@@ -114,14 +117,14 @@ def run_seed_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
         raise_open_files_limit()
         posix.umask(0o022)
         posix.chdir(folder)
-        posix.mkdir("tmp")
+        Path("tmp").mkdir(exist_ok=True)
         tempfile.tempdir = str(folder / "tmp")
         WORLD.random.seed(request.seed)
         random.seed(request.seed)
         sys.excepthook = lambda _kind, error, _trace: transcript.record_exception(error)
         programs.line_callbacks.append(transcript.record_output)
         WORLD.call_later(
-            request.seconds + VIRTUAL_S_MAX,
+            request.seconds + VIRTUAL_S_MAX + 2 * request.days * DAY_S,
             partial(transcript.finish_seed, "progress: the seed did not finish within its limit of virtual time"),
         )
         if request.coverage:
@@ -129,6 +132,9 @@ def run_seed_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
         with _plant_mutant(request.mutant):
             if request.scenario:
                 _run_scenario(Cluster(request.seed, ONE_FOLDER, transcript), *request.scenario)
+            if request.days:
+                trio.run(Year(Cluster(request.seed, request.plan().layout, transcript), request.days).run)
+                transcript.finish_seed()
             trio.run(
                 _run_plan_with_services,
                 Cluster(request.seed, (plan := request.plan()).layout, transcript),

@@ -36,6 +36,7 @@ class Transcript:
         self._request = request
         self._last = deque[str](maxlen=LINES_KEPT)
         self._digest = hashlib.sha256()
+        self._earlier_cpu_s = 0.0
 
     def record(self, text: str, process: Process | None = None) -> None:
         process = process or WORLD.process
@@ -62,21 +63,29 @@ class Transcript:
         cause = re.findall(r"(?m)^[ |]*(\w.*)", trace)[-1]
         self.finish_seed(f"exception: {process_label(WORLD.process)}: {cause}")
 
-    def finish_seed(self, broken: str = "") -> NoReturn:
-        """Print the seed's result, and exit the real process. The result's digest covers the transcript and every
-        scheduling decision."""
+    def continue_after(self, earlier: SeedResult) -> None:
+        """Continue a seed that an earlier real process has begun."""
+        self.counts.update(earlier.counts)
+        self._digest.update(earlier.digest.encode())
+        self._earlier_cpu_s = earlier.cpu_s
+
+    def result(self, broken: str = "") -> SeedResult:
+        """Return the seed's result. Its digest covers the transcript and every scheduling decision."""
         self._digest.update(f"{WORLD.now} {WORLD.switches} {WORLD.random.random()}".encode())
-        result = SeedResult(
+        return SeedResult(
             self._request.seed,
             broken=broken,
             digest=self._digest.hexdigest()[:16],
             virtual_s=WORLD.now,
-            cpu_s=sum(posix.times()[:2]),
+            cpu_s=self._earlier_cpu_s + sum(posix.times()[:2]),
             counts=dict(self.counts),
             last=[*self._last] if broken else [],
             lines=self.lines,
         )
+
+    def finish_seed(self, broken: str = "") -> NoReturn:
+        """Print the seed's result, and exit the real process."""
         try:
-            result.print()
+            self.result(broken).print()
         finally:  # exit even if the output pipe is closed: a forked process must not return
             posix._exit(0)

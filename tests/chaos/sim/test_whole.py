@@ -13,7 +13,16 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import line_coverage
-from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, REST, THREE_HOSTS, SeedRequest, simulate
+from chaos.sim.simulate_whole import (
+    CALENDAR_DAYS,
+    CHOICES,
+    FOUR_DRIVES,
+    ONE_FOLDER,
+    REST,
+    THREE_HOSTS,
+    SeedRequest,
+    simulate,
+)
 from tests.parts import SIM_SEED
 from tests.polling import block_until
 
@@ -40,6 +49,18 @@ def test_three_hosts_survive_the_loss_of_all_power():
     ((_, result),) = simulate([request])
     assert not result.broken, result.describe(request)
     assert result.counts["fault: power cut of all hosts"]
+
+
+@pytest.mark.parametrize(
+    ("length", "seed"),
+    [pytest.param("weeks", seed, marks=pytest.mark.long) for seed in (0, 1)]
+    + [pytest.param("year", seed, marks=pytest.mark.soak) for seed in (2, 3)],
+)
+def test_a_server_that_is_off_each_night_needs_no_command(length, seed):
+    ((request, result),) = simulate([SeedRequest(seed, choices=(length,))])
+    assert not result.broken, result.describe(request)
+    assert all(result.counts[f"ended on time: {kind}"] for kind in ("lock", "object", "upload", "content"))
+    assert result.counts["fault: full drive"]
 
 
 @pytest.mark.long
@@ -149,7 +170,9 @@ def only_child(pid):
 def test_seeds_make_each_choice_in_each_of_its_layouts():
     plans = [SeedRequest(seed).plan() for seed in range(600)]
     made = {(name, plan.layout) for plan in plans for name in str(plan).split()}
-    assert made == {(name, layout) for name, layouts in CHOICES.items() for layout in layouts}
+    assert made == {
+        (name, layout) for name, layouts in CHOICES.items() for layout in layouts if name not in CALENDAR_DAYS
+    }
 
 
 def test_given_choices_replace_those_of_the_seed():
