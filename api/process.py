@@ -16,6 +16,7 @@ import trio
 from api.app import ApiComponents, build_api_process
 from api.core.access.call import Call
 from api.core.access.principal import Principal
+from api.core.data.chunks_in_use import report_chunks_in_use
 from api.core.data.relay import RelayTopic
 from api.core.data.worker_reports import publish_workers
 from api.operator.extras.load import wait_until_process_is_busy
@@ -252,6 +253,7 @@ async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Con
         await nursery.start(service.run)
     for task in (apps.reader.read_notifier, apps.audit, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
+    nursery.start_soon(report_chunks_in_use, apps.nodes, apps.reader.downloads.values(), apps.writer.uncommitted)
     recorder = TraceRecorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))
     nursery.start_soon(recorder.run)
     nursery.start_soon(apps.rates.run, RelayTopic(apps.nodes, "rates", BURST_S).exchange)

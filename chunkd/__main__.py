@@ -9,8 +9,12 @@ Exit codes:
 """
 
 import argparse
+import shutil
 import signal
 import sys
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cache, lru_cache
 from pathlib import Path
 
 import trio
@@ -27,6 +31,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.idle import run_idle_tracker
+from cluster.limits import CHUNK_BYTES
 from cluster.local.hints import replace_disk_command
 from cluster.log import get_logger
 from cluster.outside_proxy import apply_outbound_config
@@ -121,6 +126,23 @@ async def run(node: ChunkdConfig, config: Config) -> None:
         store.close()
 
 
+def _member_drive_check(folder: Path, config: Config) -> Callable[[], bool]:
+    """Return a function that finds out whether a metadata member uses the file system of a disk's folder."""
+
+    def shares_drive(members: Iterable[Path]) -> bool:
+        for member in members:
+            with suppress(OSError):
+                if member.stat().st_dev == folder.stat().st_dev:
+                    return True
+        return False
+
+    if not config.is_server:
+        return cache(lambda: shares_drive(config.path(one.directory) for one in config.member if one.directory))
+    # A server moves its members between its drives while it runs. Without writes, the drive must be able to sleep.
+    at_fill_level = lru_cache(1)(lambda _free: shares_drive(folder.parent.glob("meta-*/store")))
+    return lambda: at_fill_level(shutil.disk_usage(folder).free // CHUNK_BYTES)
+
+
 def open_store(node: ChunkdConfig, config: Config) -> Store:
     """Open the node's disk.
 
@@ -134,7 +156,7 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
     # A takeover of MinIO's drives deletes only failed copies, and needs their space immediately.
     timings = replace(config.timings, trash_s=0.0) if config.is_minio_takeover_unfinished else config.timings
     try:
-        return Store(
+        store = Store(
             config.path(node.directory),
             cluster_id=config.cluster_id,
             disk_id=node.disk_id,
@@ -151,6 +173,8 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
             f"{error.message} To replace the disk with a new, empty one, run "
             f"{replace_disk_command(node.name, config.base)}",
         ) from error
+    store.capacity.shares_drive_with_member = _member_drive_check(config.path(node.directory), config)
+    return store
 
 
 def configure_malloc() -> None:

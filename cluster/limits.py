@@ -16,6 +16,10 @@ BLOCK_BYTES = 64 * KIB
 CHUNK_BYTES = 8 * MIB
 """The largest size of a chunk. Objects are split at multiples of this size."""
 
+SMALL_WRITE_BYTES_MAX = MIB
+"""The largest write that may use the reserve of a full drive. Backup programs write locks and indexes before they
+delete anything."""
+
 SLOW_UPLOAD_BYTES_PER_S = 512 * KIB
 """The rate below which an upload is slow. A faster client fills the smallest chunk buffer within two seconds."""
 
@@ -154,7 +158,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # Limits of the chunk daemons
     repair_host_bytes_per_s: int = 0  # repair traffic to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
-    disk_reserve_bytes: int = 256 * MIB  # a disk with less free space than this refuses new chunks
+    disk_reserve_bytes: int = 256 * MIB  # free space that large chunks leave on a disk; small chunks leave half
     # Replicas verified per day after a client read; each costs 200 bytes of memory.
     verified_after_read_max: int | None = None
     # The cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
@@ -170,8 +174,12 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
 
     def member_reserve_bytes(self, total_bytes: int) -> int:
-        """Return the free space below which a member on a drive of this size refuses writes."""
+        """Return the free space below which a member on a drive of this size refuses large writes."""
         return max(self.free_bytes_min, int(total_bytes * self.free_percent_min / 100))
+
+    def member_floor_bytes(self, total_bytes: int) -> int:
+        """Return the free space below which a member on a drive of this size also refuses small writes."""
+        return min(self.member_reserve_bytes(total_bytes), max(self.free_bytes_min // 4, 2 * self.preallocate_bytes))
 
     def rewrite_bytes_per_s(self, disks: int) -> int:
         """Return the rate limit for rewriting chunks in a cluster with this many disks.

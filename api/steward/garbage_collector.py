@@ -2,7 +2,8 @@
 
 A round runs these tasks concurrently, in small steps. Each step may be repeated or interrupted without harm, because
 the next round does what is left. The horizon z is the revision that was the newest `timings.horizon_s` ago. While a
-disk is nearly full, z is only a few minutes old (`api.steward.horizon`).
+disk is nearly full, z is only a few minutes old (`api.steward.horizon`). While writes lack space, z is the newest
+revision (`api.steward.early_collection`).
 
 Why no referenced chunk is deleted, even if a process is paused or restarted, or a message is late or sent twice:
 
@@ -52,7 +53,7 @@ from api.steward.catch_up import CatchUp
 from api.steward.garbage_backlog import GarbageBacklog
 from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_gc_horizon_to_daemons
 from api.steward.garbage_round import GarbageRound, GarbageRoundCounts, Throttle
-from api.steward.horizon import ROUNDS_PER_HORIZON, Horizon, round_period_s
+from api.steward.horizon import PERIOD_S_MIN, ROUNDS_PER_HORIZON, ChunksToKeep, Horizon, round_period_s
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.idle import is_avoiding_drive_access, process_idle_since, stay_awake
 from cluster.limits import Timings
@@ -75,6 +76,9 @@ MARKED_PER_COMMAND = 300
 """Number of chunks that one `MarkGarbage` command returns. The result is stored, and takes about 100 bytes per
 chunk."""
 
+KEPT_CHUNKS_MAX = 32_768
+"""Number of chunks that are kept for running transfers. Their prefixes add up to 128 KiB to each `MarkGarbage`."""
+
 APPLY_S_PER_CHUNK = 0.0001
 """Estimated time that a member needs to remove one reference, or to mark and drop one chunk. Pauses are computed from
 this time, because the measured duration of a commit is mostly the wait for the log."""
@@ -86,7 +90,16 @@ class GarbageCollector:
     """The steward's garbage collector. `horizon` computes the revision below which garbage may be deleted, from samples
     of the newest revision that another task adds."""
 
-    def __init__(self, meta: TimedMetadata, nodes: Nodes, horizon: Horizon, timings: Timings) -> None:
+    def __init__(
+        self,
+        meta: TimedMetadata,
+        nodes: Nodes,
+        horizon: Horizon,
+        timings: Timings,
+        chunks_to_keep: ChunksToKeep | None = None,
+    ) -> None:
+        self._chunks_to_keep = chunks_to_keep
+        self._kept = b""
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._horizon = horizon
@@ -184,6 +197,34 @@ class GarbageCollector:
             raise round_.error
         await self._count_garbage_backlog()
 
+    async def run_early_round(self, epoch: int) -> GarbageRoundCounts:
+        """Delete garbage of any age, without throttling. Raises the same errors as `run_round`."""
+
+        async def collect(throttle: Throttle) -> None:
+            # After a mass deletion, free some space before all references are released.
+            with trio.move_on_after(PERIOD_S_MIN):
+                await self._release_references(round_, throttle)
+            await self._meta.commit(MarkGarbage(0, 1, b"", epoch))  # only raises the revision past the last release
+            horizon = (await self._nodes.space.read(since=trio.current_time())).revision
+            await self._find_chunks_to_keep(horizon)
+            cursor: bytes | None = b""
+            while cursor is not None:
+                cursor = await self._mark_garbage_page(round_, queues, horizon, cursor, throttle)
+
+        async with trio.open_nursery() as nursery:
+            round_ = GarbageRound(nursery, epoch, GarbageRoundCounts())
+            queues = DeletionQueues(self._meta, self._nodes, self._timings, round_, self._skipped, self._backlog)
+            round_.start("mark", collect, Throttle(0.0))
+        if round_.error is not None:
+            raise round_.error
+        return round_.tally
+
+    async def _find_chunks_to_keep(self, horizon: int) -> None:
+        if self._chunks_to_keep is not None:
+            found = await self._meta.read_or_default(CountGarbage(horizon), None)
+            kept = await self._chunks_to_keep(horizon) if found is not None and found.chunks else []
+            self._kept = b"".join(kept[:KEPT_CHUNKS_MAX])
+
     async def _run_tasks_for_one_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
         """Start all tasks of a garbage collection round, and return whether they finished within the normal interval
         between two rounds."""
@@ -240,6 +281,9 @@ class GarbageCollector:
 
     async def _abort_uploads_and_release_references(self, round_: GarbageRound, throttle: Throttle) -> None:
         await self._abort_abandoned_uploads(round_.epoch, round_.tally)
+        await self._release_references(round_, throttle)
+
+    async def _release_references(self, round_: GarbageRound, throttle: Throttle) -> None:
         while True:
             done = await self._meta.commit(ReleaseChunkReferences(REFERENCES_PER_COMMAND, round_.epoch))
             round_.tally.references += done.references
@@ -307,6 +351,7 @@ class GarbageCollector:
         garbage. Also start another pass over the garbage that could not be deleted earlier, to queue it for deletion
         again."""
         marked_to = self._marked_to or 0
+        await self._find_chunks_to_keep(horizon)
         await self._maybe_schedule_marking_all_garbage(marked_to)
         skipped = {} if "mark again" in round_.running else self._pop_skipped_garbage_cursors(queues)
         cursor = await self._mark_garbage_page(round_, queues, horizon, mark_garbage_cursor(marked_to), throttle)
@@ -360,7 +405,9 @@ class GarbageCollector:
     ) -> bytes | None:
         """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the disks'
         deletion queues need more garbage, and return the next page's cursor."""
-        page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch))
+        page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch, self._kept))
+        if self._kept:
+            self._skipped.record_refused_deletion(cursor)
         disks = queues.add(page, cursor, throttle)
         if page.cursor is not None:
             await throttle.pause_after_step(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)

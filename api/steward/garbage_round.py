@@ -38,7 +38,7 @@ class Throttle:
     async def pause_after_step(self, work_s: float) -> None:
         """Pause after a step that kept a member or a disk busy for `work_s` seconds."""
         left_s = max(0.0, self._until - trio.current_time())
-        pause_s = min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
+        pause_s = left_s and min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
         record_step_progress(pause_s)
         await trio.sleep(pause_s)
 

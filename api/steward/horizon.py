@@ -11,6 +11,7 @@ status of the disk, so they have all of the shorter time to renew the chunks tha
 
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Awaitable, Callable
 from operator import itemgetter
 
 from cluster.limits import Timings
@@ -24,6 +25,9 @@ full."""
 
 PERIOD_S_MIN = 1.0
 """Shortest time between two rounds of garbage collection, however short the horizon is."""
+
+type ChunksToKeep = Callable[[int], Awaitable[list[bytes]]]
+"""Returns the id prefixes of the chunks that transfers need, and that a deletion under this horizon should skip."""
 
 
 def nearly_full_horizon_s(timings: Timings) -> float:

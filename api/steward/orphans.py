@@ -34,7 +34,7 @@ from api.core.data.nodes import Nodes
 from api.runtime.workers.throttle import throttled
 from api.runtime.workers.worker import Worker, record_error
 from api.steward.catch_up import first_full_round_s
-from api.steward.horizon import nearly_full_horizon_s, round_period_s
+from api.steward.horizon import ChunksToKeep, nearly_full_horizon_s, round_period_s
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.idle import is_avoiding_drive_access
@@ -42,7 +42,7 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands.chunks import SurplusReplica
+from metaraft.protocol.commands.chunks import KEPT_PREFIX_BYTES, SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE_CHUNKS = 500
@@ -79,7 +79,10 @@ def orphan_scan_partition_count(nodes: Nodes) -> int:
 class OrphanSweep:
     """Finds and deletes orphans (replicas that the metadata does not list) on all disks."""
 
-    def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
+    def __init__(
+        self, meta: TimedMetadata, nodes: Nodes, timings: Timings, chunks_to_keep: ChunksToKeep | None = None
+    ) -> None:
+        self._chunks_to_keep = chunks_to_keep
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
@@ -178,6 +181,9 @@ class OrphanSweep:
         found = await self._meta.read(FindOrphans(node.disk_id, ids))
         kept = await self._under_replicated_chunks(found.needed) if found.needed else set()
         chunk_ids = [chunk_id for chunk_id in found.chunk_ids if chunk_id not in kept]
+        if chunk_ids and self._chunks_to_keep is not None:
+            in_use = set(await self._chunks_to_keep(found.horizon))
+            chunk_ids = [chunk_id for chunk_id in chunk_ids if chunk_id[:KEPT_PREFIX_BYTES] not in in_use]
         if not chunk_ids:
             return 0
         # Deleting a page of chunks takes seconds on a spinning disk.

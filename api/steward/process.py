@@ -12,6 +12,7 @@ from functools import partial
 import trio
 
 from api.core.data.buffers import BufferPool
+from api.core.data.chunks_in_use import report_chunks_in_use
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
 from api.core.data.space import PAUSE_POLL_S
@@ -27,6 +28,7 @@ from api.steward.bucket_snapshots import SnapshotMaintenance
 from api.steward.cluster_keys import ReloadingSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDiskRecorder
+from api.steward.early_collection import EarlyCollection
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, nearly_full_horizon_s, round_period_s
@@ -143,6 +145,7 @@ async def run_steward(
         await nursery.start(reader.run)
         await nursery.start(writer.run)
         nursery.start_soon(reader.read_notifier.run)
+        nursery.start_soon(report_chunks_in_use, nodes, reader.downloads.values(), writer.uncommitted)
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(report_removed_disks, config, nodes)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
@@ -153,7 +156,7 @@ async def run_steward(
             nursery.start_soon(watch_settings, nodes.workers)
         with working or trio.CancelScope():
             await run_maintenance_workers(
-                config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share
+                config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share, has_relay=True
             )
         await writer.finish()
         nursery.cancel_scope.cancel()
@@ -168,18 +171,22 @@ async def run_maintenance_workers(
     *,
     for_lease: Sequence[Callable[[int], Worker]] = (),
     for_share: Sequence[Callable[[Share], Worker]] = (),
+    has_relay: bool = False,
 ) -> None:
     """Run the workers of the steward `name` whenever it holds the lease or a share of the work, until cancelled.
 
-    `for_lease` and `for_share` create additional workers. The simulator passes neither these nor `keys`.
+    `for_lease` and `for_share` create additional workers. The simulator passes neither these nor `keys`, and its
+    chunk daemons have no relay.
     """
     timings = config.timings
     # Poll the chunk daemons less often than an API process, which must notice immediately when an operator starts
     # tracing requests.
     nodes.polls.allows_skipping, nodes.polls.idle_ticks = True, 2
     horizon = Horizon(int(timings.horizon_s * 1000), int(nearly_full_horizon_s(timings) * 1000))
-    garbage = GarbageCollector(meta, nodes, horizon, timings)
-    orphans = OrphanSweep(meta, nodes, timings)
+    early = EarlyCollection(meta, nodes, horizon, config)
+    chunks_to_keep = early.chunks_to_keep if has_relay else None
+    garbage = GarbageCollector(meta, nodes, horizon, timings, chunks_to_keep)
+    orphans = OrphanSweep(meta, nodes, timings, chunks_to_keep)
     reconciler = Reconciler(
         meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.schedule_replica_deletion, is_shared=True
     )
@@ -204,6 +211,7 @@ async def run_maintenance_workers(
             feed_trimming.worker(epoch),
             _pause_worker_after_restore(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
             _pause_worker_after_restore(garbage.worker(epoch), nodes, garbage.step_while_paused),
+            *([_pause_worker_after_restore(early.worker(epoch), nodes)] if has_relay else []),
             *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]

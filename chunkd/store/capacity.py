@@ -10,7 +10,7 @@ space has changed.
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from chunkd.protocol.messages import Count
 from chunkd.store.layout import Layout, list_spaces, replace_both_file_copies
 from cluster.disk import Disk, describe_inode_shortage, write_file
 from cluster.errors import UNDECODABLE, Refused
+from cluster.limits import Limits
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
 from cluster.twin_files import duplicate_file_paths, read_duplicated_file
@@ -37,6 +38,7 @@ class Capacity:
         self.bytes_max = 0
         self.volume = volume_of_folder(layout.root)
         self.volume_space = (0, 0)
+        self.shares_drive_with_member: Callable[[], bool] = lambda: False
         self._disk = disk
         self._layout = layout
         self._used_bytes = 0
@@ -114,15 +116,29 @@ class Capacity:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
 
-    def describe_why_disk_is_full(self, free: int, reserve: int) -> str:
-        """Return a message that explains why the disk is full, given its free and reserved bytes."""
+    def reserve_bytes(self, limits: Limits, free: int, *, is_small: bool = False) -> int:
+        """Return how many of the `free` bytes that `total_and_free_bytes` has just returned a put must leave.
+
+        On the drive of a member, chunks stop before the member would refuse to commit them.
+        """
+        total, volume_free = self.volume_space
+        own, member = limits.disk_reserve_bytes, limits.member_reserve_bytes(total)
+        if is_small:
+            own, member = own // 2, min(member, 2 * limits.member_floor_bytes(total))
+        is_near = volume_free < 2 * member
+        return max(own, member - (volume_free - free)) if is_near and self.shares_drive_with_member() else own
+
+    def describe_why_disk_is_full(self, free: int, limits: Limits) -> str:
+        """Return a message that explains why the disk is full, given its free bytes."""
         root = self._layout.root
         with suppress(OSError):
             if inodes := describe_inode_shortage(root):
                 return inodes
-        return (
-            f"{root} has {human_bytes(free)} free, and {human_bytes(reserve)} are reserved (limits.disk_reserve_bytes)"
-        )
+        reserve = self.reserve_bytes(limits, free)
+        why = "(limits.disk_reserve_bytes)"
+        if reserve > limits.disk_reserve_bytes:
+            why = "for the metadata (limits.free_bytes_min, limits.free_percent_min)"
+        return f"{root} has {human_bytes(free)} free, and {human_bytes(reserve)} are reserved {why}"
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
         """Rename a chunk file, possibly replacing `target`, and update the used bytes. `is_new` means that the file has

@@ -12,8 +12,10 @@ Rules:
   free space reports neither the errors from when it was nearly full, nor those of packs that are being kept anyway.
 """
 
+import math
 import time
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 
@@ -32,6 +34,9 @@ EXPIRED_SHARE = 0.5
 EXPIRED_SHARE_NEARLY_FULL = 0.1
 """On a nearly full disk, a pack is compacted once this fraction of it belongs to deleted chunks that have expired from
 the trash. Otherwise `EXPIRED_SHARE` applies."""
+
+EXPIRED_BYTES_FULL = MIB
+"""On a disk that has no space for another chunk, a pack is also compacted to free this many bytes."""
 
 OVERDUE_S = 28 * 86_400.0
 """A pack is compacted at the latest this long after one of its deleted records has expired from the trash. The manual
@@ -65,10 +70,11 @@ class _CompactionJob:
 
 
 class Compaction:
-    """Compacts the packs of one disk. All methods are thread-safe. `is_nearly_full` reports whether the disk is nearly
-    full."""
+    """Compacts the packs of one disk. All methods are thread-safe. `is_full` returns whether the disk has no space for
+    another chunk."""
 
-    def __init__(self, packs: Packs, kept_s: float) -> None:
+    def __init__(self, packs: Packs, kept_s: float, is_full: Callable[[], bool]) -> None:
+        self._is_full = is_full
         self._kept_s = kept_s
         self._packs = packs
         self._folder = packs.folder
@@ -154,6 +160,7 @@ class Compaction:
     def _choose_pack_to_compact(self, *, is_nearly_full: bool) -> Pack | None:
         table, now = self._table, self._table.wall()
         share = EXPIRED_SHARE_NEARLY_FULL if is_nearly_full else EXPIRED_SHARE
+        enough_bytes = EXPIRED_BYTES_FULL if is_nearly_full and self._is_full() else math.inf
 
         def reclaimable_bytes(pack: Pack) -> int:
             return pack.expired_bytes + (sum(pack.trash.values()) if is_nearly_full else 0)
@@ -172,7 +179,7 @@ class Compaction:
             if due := [
                 pack
                 for pack in packs
-                if reclaimable_bytes(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)
+                if reclaimable_bytes(pack) >= max(1, min(enough_bytes, share * pack.record_bytes)) or is_overdue(pack)
             ]:
                 return max(due, key=lambda pack: (not is_nearly_full and is_overdue(pack), reclaimable_bytes(pack)))
             if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:

@@ -52,7 +52,7 @@ from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, Unverifie
 from cluster.disk import DISK_FULL_ERRNOS, Disk, is_on_fuse, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
-from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, SMALL_WRITE_BYTES_MAX, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.twin_files import duplicate_file_paths
@@ -161,7 +161,7 @@ class Store:
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
         self.packs = Packs(folder, self.record_missing_chunk, lambda: self.is_on_hard_drive)
-        self.compaction = Compaction(self.packs, timings.compacted_pack_s)
+        self.compaction = Compaction(self.packs, timings.compacted_pack_s, self._lacks_space_for_chunk)
         self._loading.start()
 
     @property
@@ -323,7 +323,7 @@ class Store:
         with self._locks.hold(*by_name):
             if new := [chunk for name, chunk in by_name.items() if not self._has_valid_replica(name, seen)]:
                 length = sum(chunk.length for chunk in new)
-                self._reserve_bytes(length)
+                self._reserve_bytes(length, max(chunk.length for chunk in new))
                 try:
                     for space in {chunk.name[0] for chunk in new}:
                         self._ensure_space_folders(space)
@@ -443,15 +443,23 @@ class Store:
                 layout.create_space_folders(self._disk, self._layout, space)
             self._spaces.add(space)
 
-    def _reserve_bytes(self, length: int) -> None:
-        """Reserve space for a put, emptying the trash and compacting if needed. Raises Unavailable (DiskFull)."""
-        needed = length + DATA_OFFSET + self._limits.disk_reserve_bytes
+    def _writable_bytes(self, *, is_small: bool = False) -> int:
+        free = self.capacity.total_and_free_bytes()[1]
+        return free - self.capacity.reserve_bytes(self._limits, free, is_small=is_small)
+
+    def _lacks_space_for_chunk(self) -> bool:
+        return self._writable_bytes() < CHUNK_BYTES + DATA_OFFSET
+
+    def _reserve_bytes(self, length: int, largest: int = 0) -> None:
+        """Reserve space for a put, emptying the trash and compacting if needed. For a batch, `largest` is the length of
+        its largest chunk. Raises Unavailable (DiskFull)."""
+        needed, is_small = length + DATA_OFFSET, (largest or length) <= SMALL_WRITE_BYTES_MAX
 
         def enough() -> bool:
-            return self.capacity.total_and_free_bytes()[1] - self._reserved_bytes >= needed
+            return self._writable_bytes(is_small=is_small) - self._reserved_bytes >= needed
 
         def reserve() -> bool:
-            free = self.capacity.total_and_free_bytes()[1]
+            free = self._writable_bytes(is_small=is_small)
             with self._guard:
                 if free - self._reserved_bytes < needed:
                     return False
@@ -472,7 +480,8 @@ class Store:
             raise self.health.classify_error(error, "reading free space") from error
         raise Unavailable(
             "DiskFull",
-            f"the disk is full: writing {length} bytes would leave less than limits.disk_reserve_bytes free",
+            f"the disk is full: writing {length} bytes would leave less than its reserve free "
+            "(limits.disk_reserve_bytes, or that of a metadata member on the same drive)",
             limit={"disk_reserve_bytes": self._limits.disk_reserve_bytes},
         )
 
@@ -867,15 +876,15 @@ class Store:
         A disk is `full` once a chunk of maximum size does not fit and its trash is empty. Clients are then refused
         before they send a body.
         """
-        reserve = self._limits.disk_reserve_bytes
         try:
             total, free = self.capacity.total_and_free_bytes()
+            reserve = self.capacity.reserve_bytes(self._limits, free)
             full = free < reserve + CHUNK_BYTES + DATA_OFFSET and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
             total, free, full = 0, 0, False
         if self.health.state == "ok" and full:
-            return "full", self.capacity.describe_why_disk_is_full(free, reserve), total, free
+            return "full", self.capacity.describe_why_disk_is_full(free, self._limits), total, free
         return self.health.state, self.health.reason, total, free
 
 

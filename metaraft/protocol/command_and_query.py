@@ -21,7 +21,7 @@ class Command[R](msgspec.Struct, frozen=True):
     @property
     def grows(self) -> bool:
         """Whether the command adds data, so that the leader refuses it while its log or disk is low on space. This is
-        False for deletes, aborts, garbage collection and commands that revoke access."""
+        False for deletes, aborts, garbage collection and changes of settings and access, which may end the shortage."""
         raise NotImplementedError
 
     @property

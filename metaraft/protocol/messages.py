@@ -190,7 +190,8 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
 
     `log_bytes` counts only the log that the member cannot truncate. `short_of_map` means that the lack of space is in
     its LMDB map. `is_behind` means that much of its log is not applied yet, and `is_copying` that it is copying its
-    database. `is_on_ssd` is set only by the members of a `trilith server`.
+    database. `is_on_ssd` is set only by the members of a `trilith server`. `has_reserve` means that the member
+    has space for small writes, even if it is `short_of_space`.
     """
 
     log_bytes: int
@@ -204,6 +205,7 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     is_behind: bool = False
     is_copying: bool = False
     is_on_ssd: bool = False
+    has_reserve: bool = False
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):

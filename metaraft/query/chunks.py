@@ -230,7 +230,8 @@ def count_garbage_chunks(rows: Reader, space: int, query: CountGarbage, rows_max
     keys = [key for key, _ in islice(found, rows_max + 1)]
     oldest = int.from_bytes(keys[0][_SPACE_BYTES : -SCHEME_BYTES - CHUNK_ID_BYTES]) if keys else None
     cursor = keys.pop()[_SPACE_BYTES:] if len(keys) > rows_max else None
-    return GarbageCounted(len(keys), oldest, cursor)
+    trash = space_key(space, Kind.TRASH)
+    return GarbageCounted(len(keys), oldest, cursor, any(rows.scan(trash, prefix_range_end(trash))))
 
 
 def list_chunk_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:

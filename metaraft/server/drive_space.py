@@ -30,6 +30,10 @@ class DriveSpace(NamedTuple):
     def is_low(self, limits: Limits) -> bool:
         return bool(self.inodes) or limits.is_low_on_space(self.total, self.free)
 
+    def has_reserve(self, limits: Limits) -> bool:
+        """Return whether the drive has space for small writes."""
+        return not self.inodes and self.free >= limits.member_floor_bytes(self.total)
+
     def describe_shortage(self, limits: Limits, snapshot_bytes: int) -> str:
         """Return a message that says how much free space the member lacks, and what to do about it.
 

@@ -6,6 +6,7 @@ and whose clock differs. Does no I/O.
 * Commands that grow the metadata are refused while every majority includes a member that is low on disk space or map
   space, or cannot compact a log that is too large. All commands are refused while every majority includes a full
   member.
+* Small writes may use part of the reserve of members that are low on disk space.
 * If a majority exists without such a member, the member transfers its leadership. Once it is full, it gets no entries,
   and the other members do not retain their logs for it.
 * A leader that has a long backlog to apply also transfers its leadership, because it answers no client meanwhile.
@@ -45,6 +46,8 @@ class HealthReports:
         self._skews_ms: dict[int, int] = {}
         self.growth_refusal: Unavailable | None = None
         """The error for commands that add metadata, or None if they are allowed."""
+        self.allows_small_writes = False
+        """Whether small writes are allowed in spite of `growth_refusal`."""
         self.all_commands_refusal: Unavailable | None = None
         """The error for all commands, including deletes, or None if some commands are allowed."""
         self.paused_slots: frozenset[int] = frozenset()
@@ -120,6 +123,14 @@ class HealthReports:
             verdict(self.check_member_space),
             verdict(_check_space_exhausted),
         )
+        with_reserve = {
+            slot
+            for slot, report in reports.items()
+            if self.check_member_space(slot, report, is_small_write=True) is None
+        }
+        self.allows_small_writes = (
+            self._slot in with_reserve and len(with_reserve & membership.voters) >= membership.majority
+        )
         full = frozenset(slot for slot in reports if reports[slot].room_used_up)
         others = (membership.voters & reports.keys()) - full - {self._slot}
         self.is_dispensable = len(others) + awaited >= membership.majority
@@ -142,7 +153,9 @@ class HealthReports:
         able = (slot for slot, report in self._current.items() if report.level >= _FOLLOWER_SNAPSHOT_LEVEL)
         return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_ENTRIES_MAX))
 
-    def check_member_space(self, slot: int, report: MemberReport) -> Unavailable | None:
+    def check_member_space(
+        self, slot: int, report: MemberReport, *, is_small_write: bool = False
+    ) -> Unavailable | None:
         """Return the error that explains why a member has no space for more metadata, or None if it has space."""
         limits = self._limits
         if limits.log_bytes_max is not None and report.log_bytes > limits.log_bytes_max:
@@ -154,7 +167,7 @@ class HealthReports:
             )
         if report.short_of_map:
             return _map_full_error(slot)
-        if report.short_of_space or report.room_used_up:
+        if report.room_used_up or (report.short_of_space and not (is_small_write and report.has_reserve)):
             return Unavailable(
                 "NoSpace",
                 f"the disk of metadata member {slot} is nearly full, and too few other members have free space; "

@@ -532,6 +532,7 @@ class Member:
             ),
             is_copying=bool(self.copier.copies),
             is_on_ssd=self._is_on_ssd,
+            has_reserve=self._space.has_reserve(self._limits),
         )
 
     @property
@@ -698,6 +699,7 @@ class Member:
             level=self.store.level,
             level_max=admission.level_max,
             refusal=self._reports.growth_refusal,
+            allows_small=self._reports.allows_small_writes,
         )
 
     def _handle_read(self, request: Request, reply: Reply) -> None:

@@ -20,12 +20,16 @@ from typing import Protocol
 import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.limits import Limits
+from cluster.limits import SMALL_WRITE_BYTES_MAX, Limits
 from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import SetBackupSchedule
+from metaraft.protocol.commands.jobs import AdvanceJob, StartJob
 from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.rewrites import StagePart
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, ResumeCluster
+from metaraft.protocol.commands.transactions import Transact
+from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
@@ -116,17 +120,22 @@ class ProposalQueue:
         level: int,
         level_max: int | None,
         refusal: Unavailable | None,
+        allows_small: bool = False,
     ) -> bool:
         """Queue a command and return True, or refuse it immediately through `reply` and return False.
 
         `level` is the cluster's feature level. `level_max` is the highest level that all members support, or None if
         this client may not raise the level. `refusal`, if not None, is the error for commands that add metadata.
+        With `allows_small`, it does not apply to small writes.
         """
-        envelope = self._validate_command(body, state_time_ms, level, level_max, refusal)
+        envelope = self._validate_command(body, state_time_ms, level, level_max)
         if not isinstance(envelope, Envelope):
             reply.error(envelope)
             return False
         command = envelope.command
+        if refusal is not None and command.grows and not (allows_small and _is_small_write(command)):
+            reply.error(refusal)
+            return False
         content = command.body.data if type(command) is PutObject and type(command.body) is Inline else b""
         if len(body) - len(content) > REENCODE_BYTES_MIN:
             body = encode(envelope)
@@ -243,7 +252,7 @@ class ProposalQueue:
             reply.error(error)
 
     def _validate_command(
-        self, body: bytes, state_time_ms: int, level: int, level_max: int | None, refusal: Unavailable | None
+        self, body: bytes, state_time_ms: int, level: int, level_max: int | None
     ) -> Envelope | TrilithError:
         limits = self._limits
         if self.pending >= limits.proposals_pending_max:
@@ -281,7 +290,18 @@ class ProposalQueue:
         command = envelope.command
         if type(command) in _OPERATOR_COMMANDS and (refused := _check_operator_command(command, level, level_max)):
             return refused
-        return refusal if refusal is not None and command.grows else envelope
+        return envelope
+
+
+def _is_small_write(command: AnyCommand) -> bool:
+    """Return whether a command adds little data. Jobs and rewrites do not count, because they have many steps."""
+    match command:
+        case PutObject() | PutPart():
+            return sum(chunk.size for chunk in command.chunks) <= SMALL_WRITE_BYTES_MAX
+        case Transact():
+            return all(map(_is_small_write, command.operations))
+        case _:
+            return not isinstance(command, StartJob | AdvanceJob | StagePart)
 
 
 def _check_operator_command(command: AnyCommand, level: int, level_max: int | None) -> Refused | None:

@@ -49,12 +49,14 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import (
+    KEPT_PREFIX_BYTES,
     AddHolders,
     DropGarbage,
     DropHolder,
     DropSurplusReplicas,
     MarkGarbage,
     SurplusReplica,
+    split_prefixes,
 )
 from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme, parse_scheme
 from metaraft.protocol.redundancy import chunk_redundancy
@@ -251,11 +253,11 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
         counters.raise_gc_horizon(space, command.horizon)
         counters.next_revision(space)
     schemes = schemes_with_chunk_rows(counters.rows, space)
-    garbage = []
+    garbage, kept = [], set(split_prefixes(command.kept))
     for key in found:
         scheme = key[_ZERO_KEY_PREFIX_BYTES : _ZERO_KEY_PREFIX_BYTES + SCHEME_BYTES]
         chunk_id = key[_ZERO_KEY_PREFIX_BYTES + SCHEME_BYTES :]
-        holders = _mark_chunk_as_garbage(counters, space, scheme, chunk_id, schemes)
+        holders = _mark_chunk_as_garbage(counters, space, scheme, chunk_id, schemes, kept)
         if holders:
             garbage.append(GarbageChunk(parse_scheme(scheme), chunk_id, holders))
     cursor = found[-1][len(begin) :] if more else None
@@ -263,14 +265,16 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
 
 
 def _mark_chunk_as_garbage(
-    counters: Counters, space: int, scheme: bytes, chunk_id: bytes, schemes: Iterable[bytes]
+    counters: Counters, space: int, scheme: bytes, chunk_id: bytes, schemes: Iterable[bytes], kept: set[bytes]
 ) -> tuple[bytes, ...]:
     """Mark a chunk as garbage, and return the disks that must delete it. If there are none, delete its row
-    immediately."""
+    immediately. A chunk stays unchanged if `kept` has the prefix of its id or of its stripe's id."""
     key = chunk_key(space, scheme, chunk_id)
     chunk = read_chunk(counters, key)
     assert chunk is not None, "a ZERO row belongs to a chunk"
     assert chunk.count == 0, "a chunk with a ZERO row has no references"
+    if chunk_id[:KEPT_PREFIX_BYTES] in kept or chunk.stripe[:KEPT_PREFIX_BYTES] in kept:
+        return ()
     stripe = read_stripe(counters, space, scheme, chunk.stripe)
     # The row of a wrongly computed erasure coding fragment can outlive the stripe that it was computed for. So delete
     # the stripe's row only if it lists this fragment.

@@ -31,7 +31,14 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Bucket, Chunk, Disk, Replicated, SpaceInfo, Version
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
+from metaraft.protocol.queries.chunks import (
+    CountGarbage,
+    GarbageCounted,
+    GetHolders,
+    GetSpace,
+    HoldersFound,
+    SpaceFound,
+)
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from metaraft.protocol.results import Result
@@ -88,6 +95,8 @@ class SpaceMetadata(FakeMetadata):
                 return SpaceFound(SpaceInfo(1, self.revision, 0, tuple(self.disks.values()), level=LEVEL))
             case GetHolders():
                 return HoldersFound({name: self.chunks[name] for name in query.chunk_ids if name in self.chunks})
+            case CountGarbage():
+                return GarbageCounted(0, None, None)
             case GetStripes():
                 return StripesFound(())
             case _:

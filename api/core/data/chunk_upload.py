@@ -28,6 +28,7 @@ from weakref import WeakSet
 import trio
 
 from api.core.data.buffers import Buffer, BufferPool
+from api.core.data.chunks_in_use import SpaceWaits
 from api.core.data.coding.fragments import Fragment
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import STALL_RETRY_S, TIMEOUT_CODES, Nodes
@@ -83,6 +84,7 @@ class UploadResources:
     stragglers: "dict[ChunkUpload, None]"
     small_uploads: WeakSet[object] = field(default_factory=WeakSet)
     large_uploads: WeakSet[object] = field(default_factory=WeakSet)
+    space_waits: SpaceWaits | None = None
     spools: SpoolFolder | None = None
 
 

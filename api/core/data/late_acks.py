@@ -13,6 +13,7 @@ from itertools import islice
 import trio
 
 from api.core.data.nodes import Nodes
+from api.core.data.space import SpaceView
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -143,7 +144,10 @@ class LateAckReporter:
     id.
     """
 
-    def __init__(self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object]) -> None:
+    def __init__(
+        self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object], space: SpaceView | None = None
+    ) -> None:
+        self._space = space
         self._meta = meta
         self._on_dropped = on_dropped
         self._timings = config.timings
@@ -203,6 +207,7 @@ class LateAckReporter:
         for _ in range(_TRIES):
             try:
                 await self._meta.commit(batch, deadline=trio.current_time() + self._timings.metadata_deadline_s)
+                await self._report_ignored_acks(batch)
             except TrilithError as error:
                 _log.info("late_acks_failed", chunks=len(batch.chunks), code=error.code, reason=error.message)
                 await trio.sleep(self._timings.reconnect_s)
@@ -211,3 +216,10 @@ class LateAckReporter:
         _log.warning("late_acks_dropped", chunks=len(batch.chunks))
         for chunk in batch.chunks:
             self._on_dropped(chunk.chunk_id)
+
+    async def _report_ignored_acks(self, batch: AddHolders) -> None:
+        """Treat the acknowledgements below the horizon as dropped, which happens after an early garbage collection."""
+        horizon = 0 if self._space is None else (await self._space.read(since=trio.current_time())).horizon
+        for chunk in batch.chunks:
+            if any(ack.seen < horizon for ack in chunk.acks):
+                self._on_dropped(chunk.chunk_id)

@@ -249,7 +249,8 @@ def _usable_free_bytes(statuses: Iterable[NodeStatus], limits: Limits) -> int:
         total = max(one.volume_total or one.bytes_total for one in disks)
         free = max(one.volume_free or one.bytes_free for one in disks)
         for_disks = capacity(disks).bytes_free - limits.disk_reserve_bytes
-        usable += max(0, min(for_disks, free - limits.member_reserve_bytes(total)))
+        if any(one.state != "full" for one in disks):
+            usable += max(0, min(for_disks, free - limits.member_reserve_bytes(total)))
     return usable
 
 

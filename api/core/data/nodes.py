@@ -287,18 +287,20 @@ class Nodes:
             self._targets = WriteTargets(space.disks)
         return self._targets
 
-    def too_few_disks_error(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
+    def too_few_disks_error(self, space: SpaceInfo, scheme: Scheme, *, is_small: bool = False) -> Unavailable | None:
         """Return an error (NoSpace, TooFewDisks) if too few disks are available to store a chunk with this scheme.
         Otherwise return None.
 
-        A daemon that has not reported a status yet counts as healthy.
+        A daemon that has not reported a status yet counts as healthy. A small write may use the reserve of a full disk.
         """
         targets = self.write_targets(space)
         disk_ids = targets.disks_across_zones(scheme.pool)
 
         def check_disks(some: list[bytes]) -> Unavailable | None:
             return too_few_disks_error(
-                targets.zones, scheme, {one: self._disk_state(one) for one in some if self._is_disk_up(one)}
+                targets.zones,
+                scheme,
+                {one: self._disk_state(one, is_small=is_small) for one in some if self._is_disk_up(one)},
             )
 
         return check_disks(disk_ids[: 2 * scheme.disks]) and check_disks(disk_ids)  # a few disks usually suffice
@@ -411,9 +413,11 @@ class Nodes:
     def _has_stopped_responding(self, node: ChunkClient) -> bool:
         return trio.current_time() - self._answered_at[node.name] >= DOWN_S
 
-    def _disk_state(self, disk_id: bytes) -> str:
-        status = self._status.get(disk_id)
-        return "ok" if status is None else status.state
+    def _disk_state(self, disk_id: bytes, *, is_small: bool = False) -> str:
+        if (status := self._status.get(disk_id)) is None:
+            return "ok"
+        has_reserve = is_small and status.bytes_free > self._config.limits.disk_reserve_bytes // 2
+        return "ok" if has_reserve and status.state == "full" else status.state
 
     def _is_backing_off(self, disk_id: bytes, now: float) -> bool:
         """Return whether the disk's daemon has just failed, or is not reliably up."""

@@ -50,6 +50,7 @@ class PendingChunks:
         self._trace_id = trace_id
         self._chunks: dict[bytes, ChunkUpload] = {}
         self._info: SpaceInfo | None = None
+        self.is_small = False  # whether the upload may use the reserve of a full disk
 
     async def check_enough_disks(self) -> None:
         """Read the list of disks from the metadata, and check that enough disks can accept a chunk.
@@ -60,11 +61,49 @@ class PendingChunks:
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
         info = await self._read_disks_and_revision(deadline=deadline)
-        if nodes.too_few_disks_error(info, self.scheme) is None:
+        if nodes.too_few_disks_error(info, self.scheme, is_small=self.is_small) is None:
             return
         info = await self._read_disks_and_revision(since=now, deadline=deadline)
-        if (error := nodes.too_few_disks_error(info, self.scheme)) is not None:
+        if (error := nodes.too_few_disks_error(info, self.scheme, is_small=self.is_small)) is not None:
             raise error
+
+    async def wait_for_space(self, refusal: Unavailable, since: float) -> None:
+        """Wait until enough disks have space, after a step of the upload that began at `since` was refused.
+
+        Raises the last refusal unless it is NoSpace and deleted objects free their space in time.
+        """
+        while self._shared.space_waits is not None:
+            await self._shared.space_waits.wait(refusal, since)
+            try:
+                return await self.check_enough_disks()
+            except Unavailable as error:
+                refusal = error
+        raise refusal
+
+    async def wait_while_disks_are_full(self) -> None:
+        """Keep a large upload out of the disks' reserve, which its small chunks and fragments could otherwise use.
+        Raises the same errors as `wait_for_space`."""
+        self.is_small = False
+        refusal = None if self._info is None else self._shared.nodes.too_few_disks_error(self._info, self.scheme)
+        if refusal is not None and refusal.code == "NoSpace":
+            await self.wait_for_space(refusal, trio.current_time())
+
+    async def store_again(self, chunk: HashedChunk, failed: ChunkUpload, refusal: Unavailable) -> None:
+        """Wait for space, and store a chunk whose upload was refused. Raises the same errors as `wait_for_space`."""
+        since = trio.current_time()
+        while True:
+            await self.wait_for_space(refusal, since)
+            if self._chunks.get(chunk.chunk_id) is failed:  # an identical chunk of this body may have been first
+                del self._chunks[chunk.chunk_id]
+            failed = await self.store(chunk)
+            try:
+                return await failed.wait_stored()
+            except Unavailable as error:
+                refusal = error
+
+    def chunk_ids(self) -> list[bytes]:
+        """Return the ids of the replicas and fragments that this upload has stored or is storing."""
+        return [file_id for chunk in self._chunks.values() for file_id, _ in chunk.files]
 
     def buffer_bytes(self, length: int) -> int:
         """Return the buffer size for a chunk of this length, including its parity if the scheme is erasure-coded.

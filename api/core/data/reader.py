@@ -79,6 +79,8 @@ class Reader:
         self.read_notifier = VerifyAfterReadNotifier(nodes, config.timings)
         self.readability = ReadabilityChecker(nodes, meta, config.limits.inline_bytes)
         self.inspector = ChunkInspector(nodes, meta, config.timings)
+        self.downloads: dict[SegmentPages, SegmentPages] = {}
+        """The current pages of each running download, by its first pages. A rewrite of the version replaces them."""
         self._nodes = nodes
         self._meta = meta
         self._buffers = buffers
@@ -129,15 +131,18 @@ class Reader:
 
         pages = self._create_segment_pages(found, key, start, stop, trace_id)
         download_from = partial(self._create_download, self._nursery, found, pages, stop, trace_id, again)
-        download = await self._read_without_background_task(pages, found, trace_id, download_from) or download_from(
-            start
-        )
+        self.downloads[pages] = pages
         try:
-            if isinstance(download, Download):
-                await download.begin()
-            yield download
+            direct = await self._read_without_background_task(pages, found, trace_id, download_from)
+            download = direct or download_from(start)
+            try:
+                if isinstance(download, Download):
+                    await download.begin()
+                yield download
+            finally:
+                download.close()
         finally:
-            download.close()
+            del self.downloads[pages]
 
     async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
         """Look up a chunk. Return a synthetic object for `open` that consists of this chunk, and the chunk's verified
@@ -324,6 +329,8 @@ class Reader:
             assert find_again is not None
             now, key = await find_again(offset)
             rest = self._create_segment_pages(now, key, offset, stop, trace_id)
+            if pages in self.downloads:
+                self.downloads[pages] = rest
             return rest, self._create_chunk_fetcher(now, rest, trace_id)
 
         fetch = self._create_chunk_fetcher(found, pages, trace_id, known_faults)

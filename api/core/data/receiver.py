@@ -34,7 +34,7 @@ from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.runtime.http.records import record
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
-from cluster.limits import CHUNK_BYTES, KIB, MIB, SLOW_UPLOAD_BYTES_PER_S, Limits
+from cluster.limits import CHUNK_BYTES, KIB, MIB, SLOW_UPLOAD_BYTES_PER_S, SMALL_WRITE_BYTES_MAX, Limits
 from cluster.tasks import acquire_limiter_token, in_limited_thread, in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
@@ -237,7 +237,11 @@ class BodyReceiver:
 
         Raises Unavailable (NoSpace, TooFewDisks) if too few disks can accept a chunk.
         """
-        await self._pending.check_enough_disks()
+        self._pending.is_small = (self._announced or self._size) <= SMALL_WRITE_BYTES_MAX
+        try:
+            await self._pending.check_enough_disks()
+        except Unavailable as error:
+            await self._pending.wait_for_space(error, trio.current_time())
         self._renew_after = trio.current_time() + _RENEWED_AFTER_S
 
     async def _consume_body(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
@@ -474,9 +478,15 @@ class BodyReceiver:
                 chunk_id, hashes = await in_limited_thread(self._shared.threads, compute_id_and_hashes, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             cached = self._cached and len(self._shared.large_uploads) < _BULK_UPLOADS_MIN
-            upload = await self._pending.store(HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached))
+            if self._size > SMALL_WRITE_BYTES_MAX and (number or self._pending.is_small):
+                await self._pending.wait_while_disks_are_full()
+            chunk = HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached)
+            upload = await self._pending.store(chunk)
             await self._digest_queued_bytes(digest_until)
-            await upload.wait_stored()
+            try:
+                await upload.wait_stored()
+            except Unavailable as error:
+                await self._pending.store_again(chunk, upload, error)
         finally:
             buffer.release()
             self._storing -= 1

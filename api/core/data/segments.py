@@ -215,6 +215,10 @@ class SegmentPages:
         )
         self._returned.clear()
 
+    def chunk_ids(self) -> list[bytes]:
+        """Return the ids of the chunks in the pages that are being read or were looked up ahead."""
+        return [segment.chunk_id for page in (*self._returned, *self._ahead) for segment in page.segments]
+
     @property
     def is_encrypted(self) -> bool:
         """Whether the object is encrypted, so that its bytes must be decrypted."""

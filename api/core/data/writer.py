@@ -22,6 +22,7 @@ import trio
 
 from api.core.data.buffers import TRIM_S, BufferPool
 from api.core.data.chunk_upload import ChunkUpload, UploadResources
+from api.core.data.chunks_in_use import SpaceWaits
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import Nodes
 from api.core.data.pending_chunks import PendingChunks
@@ -138,12 +139,14 @@ class Writer:
         """Create the writer. If `inline_bytes` is given, it returns the size limit to use instead of
         `limits.inline_bytes`. Without `spools`, slow uploads always use transfer memory."""
         self._spools = spools
+        self._space_waits = SpaceWaits(nodes, meta, config.limits, config.timings)
+        self.uncommitted: dict[PendingChunks, None] = {}
         self._inline_bytes = inline_bytes or (lambda: config.limits.inline_bytes)
         self._nodes = nodes
         self._buffers = buffers
         self._config = config
         self._repair_reports = UnderReplicationReporter(nodes, config)
-        self._late_acks = LateAckReporter(meta, config, self._repair_reports.add)
+        self._late_acks = LateAckReporter(meta, config, self._repair_reports.add, nodes.space)
         self._shared: UploadResources | None = None
         self._stragglers: dict[ChunkUpload, None] = {}
         self._uploads: dict[BodyReceiver, None] = {}
@@ -166,6 +169,7 @@ class Writer:
                 self._late_acks,
                 self._repair_reports,
                 self._stragglers,
+                space_waits=self._space_waits,
                 spools=self._spools,
             )
             try:
@@ -267,7 +271,7 @@ class Writer:
         )
         stored: StoredBody | None = None
         is_refused = False
-        self._uploads[upload] = None
+        self._uploads[upload] = self.uncommitted[chunks] = None
         try:
             received = await upload.receive(body, size)
             received.digests.check(expected)
@@ -279,7 +283,7 @@ class Writer:
             is_refused = True
             raise
         finally:
-            del self._uploads[upload]
+            del self._uploads[upload], self.uncommitted[chunks]
             upload.close()
             if stored is None or not stored.is_committed:
                 chunks.abandon(is_refused=is_refused)
@@ -296,12 +300,15 @@ class Writer:
                 "ShuttingDown", "this API process is shutting down and does not accept uploads", retry_after_s=1.0
             )
         chunks = PendingChunks(self._shared, scheme, space=space, trace_id="")
+        self.uncommitted[chunks] = None
         try:
             await chunks.check_enough_disks()
             yield chunks
         except BaseException as error:
             chunks.abandon(is_refused=isinstance(error, Refused))
             raise
+        finally:
+            del self.uncommitted[chunks]
         chunks.mark_committed()
 
     async def _trim_buffers(self) -> None:

@@ -146,12 +146,18 @@ class Commits:
         the command with the latest acknowledgements.
 
         The idempotency key stays the same, because a command that fails with Unavailable has no effect and no stored
-        result.
+        result. After NoSpace, the commit waits for the space of deleted objects.
         """
+        refused_at = None
         while True:
             try:
                 done = await self.commit(build(), call, key)
             except Unavailable as error:
+                if error.code == "NoSpace":
+                    refused_at = refused_at or trio.current_time()
+                    await stored.pending.wait_for_space(error, refused_at)
+                    self.extend_deadline(call)
+                    continue
                 if error.code != "PutAgain" or self.is_past_deadline(call):
                     raise
                 await stored.renew_chunks_after_refused_commit()

@@ -193,7 +193,10 @@ class StatusInputs:
 
         Disks fill up together, so the members' reserve applies to all disks if a member shares a drive with one. It
         always applies on a server, as in `cluster.planner.space`, because a server moves its members between drives.
+        No space is usable while the metadata refuses writes.
         """
+        if any(one.refusal for one in self.members if one.name == self.facts.leader):
+            return replace(self.config.limits, free_percent_min=100)
         drives = {self.memory.drives.get(one.slot) for one in self.members}
         if self.config.is_server or any(one.volume.drive in drives for one in self.statuses):
             return self.config.limits

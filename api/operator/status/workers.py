@@ -16,7 +16,7 @@ _EXTERNAL_SERVICE_WORKERS = ("alerts", "audit_webhook", "vault_tokens")
 _DRIVE_ERROR_CODES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
 """The error codes of drive faults. They clear when the drive accepts writes again, or has the right key file."""
 
-_DRIVE_DEPENDENT_WORKERS = ("audit_file", "garbage_collection", "orphans")
+_DRIVE_DEPENDENT_WORKERS = ("audit_file", "early_collection", "garbage_collection", "orphans")
 """The workers that fail as a consequence of a failed drive."""
 
 _HTTPS_WARNING_WORKERS = ("object_https", "operator_https")

@@ -309,6 +309,9 @@ class Repair:
                     await run.ended.wait()
                 acks, run.acks = run.acks, []
                 await self._commit_new_replica_locations(acks)
+                if acks:  # an early garbage collection makes the metadata ignore the acknowledgements before it
+                    horizon = (await self._meta.read(GetSpace())).space.horizon
+                    acks = [(file, ack) for file, ack in acks if ack.seen >= horizon]
                 for file, ack in acks:
                     made.setdefault(file.row_id, set()).add(ack.disk_id)
                 if on_made is not None:

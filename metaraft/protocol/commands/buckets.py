@@ -109,11 +109,7 @@ class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
     replaces: bytes | None = None
 
     added: ClassVar = {"replaces": 3}
-    level_min, heavy = 1, False
-
-    @property
-    def grows(self) -> bool:
-        return self.value is not None
+    level_min, heavy, grows = 1, False, False
 
 
 type BucketCommand = (

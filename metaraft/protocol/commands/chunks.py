@@ -141,6 +141,8 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     A chunk is marked if it lost its last reference before the horizon. Chunks that were marked earlier are returned
     again until their last holder is dropped. `after` is the cursor of the previous result.
 
+    `kept` has the concatenated id prefixes of chunks that are skipped, together with their fragments.
+
     From level 2 on the command always raises the revision. Otherwise the horizon could not pass the newest revision
     while nobody writes. Refused: StaleSteward; HorizonTooNew if `horizon` is above the newest revision.
     """
@@ -149,9 +151,20 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     limit: int
     after: bytes = b""
     epoch: int = 0
+    kept: bytes = b""
 
+    added: ClassVar = {"kept": 7}
     level_min, heavy, grows = 1, True, False
     changed_keys = ()
+
+
+KEPT_PREFIX_BYTES = 4
+"""The length of a prefix in `MarkGarbage.kept`. Another chunk with the same prefix is only deleted later."""
+
+
+def split_prefixes(joined: bytes) -> list[bytes]:
+    """Split concatenated prefixes of chunk ids."""
+    return [joined[at : at + KEPT_PREFIX_BYTES] for at in range(0, len(joined), KEPT_PREFIX_BYTES)]
 
 
 def mark_garbage_cursor(revision: int) -> bytes:

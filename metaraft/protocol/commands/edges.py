@@ -50,7 +50,7 @@ class AddEdge(Command[Done], frozen=True, tag="add_edge"):
     name: str
     digest: bytes
 
-    level_min, heavy, grows = 3, False, True
+    level_min, heavy, grows = 3, False, False
 
 
 class RemoveEdge(Command[Done], frozen=True, tag="remove_edge"):

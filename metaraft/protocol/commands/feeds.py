@@ -30,11 +30,7 @@ class SetSubscriptions(Command[Done], frozen=True, tag="set_subscriptions"):
     subscribers: tuple[Subscriber, ...]
     replaces: dict[str, bytes] | None = None
 
-    level_min, heavy = 3, False
-
-    @property
-    def grows(self) -> bool:
-        return bool(self.subscribers)
+    level_min, heavy, grows = 3, False, False
 
 
 class RemoveSubscription(Command[Done], frozen=True, tag="remove_subscription"):

@@ -18,11 +18,7 @@ class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
     name: str
     definition: InventoryDefinition | None
 
-    level_min, heavy = 4, True
-
-    @property
-    def grows(self) -> bool:
-        return self.definition is not None
+    level_min, heavy, grows = 4, True, False
 
 
 class StartInventoryReport(Command[Done], frozen=True, tag="start_report"):

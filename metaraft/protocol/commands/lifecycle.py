@@ -68,11 +68,7 @@ class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
     replaces: int | None = None
     classes: tuple[str, ...] = ()
 
-    level_min, heavy = 3, False
-
-    @property
-    def grows(self) -> bool:
-        return self.rules is not None
+    level_min, heavy, grows = 3, False, False
 
 
 class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -30,7 +30,7 @@ class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
     vault: VaultKey | None = None
     users: tuple[str, ...] = ()
 
-    level_min, heavy, grows = 3, False, True
+    level_min, heavy, grows = 3, False, False
 
 
 class ChangeNamedKey(Command[Done], frozen=True, tag="change_named_key"):

@@ -29,11 +29,7 @@ class SetReplication(Command[Done], frozen=True, tag="set_replication"):
     rules: ReplicationRuleSet | None
     replaces: bytes | None = None
 
-    level_min, heavy = 3, True
-
-    @property
-    def grows(self) -> bool:
-        return self.rules is not None
+    level_min, heavy, grows = 3, True, False
 
 
 class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):

@@ -15,11 +15,7 @@ class SetTarget(Command[Done], frozen=True, tag="set_target"):
 
     target: Target
 
-    level_min, heavy = 3, True
-
-    @property
-    def grows(self) -> bool:
-        return not self.target.revision
+    level_min, heavy, grows = 3, True, False
 
 
 class RemoveTarget(Command[Done], frozen=True, tag="remove_target"):

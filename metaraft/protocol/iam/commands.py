@@ -29,7 +29,7 @@ class AddUser(Command[Done], frozen=True, tag="add_user"):
     user: User
     key: AccessKey
 
-    level_min, heavy, grows = 1, False, True
+    level_min, heavy, grows = 1, False, False
 
 
 class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
@@ -62,7 +62,7 @@ class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
     account: str = ""
 
     added: ClassVar = {"account": 2}
-    level_min, heavy, grows = 1, False, True
+    level_min, heavy, grows = 1, False, False
 
 
 class RemoveAccessKey(Command[Done], frozen=True, tag="remove_access_key"):
@@ -79,7 +79,7 @@ class CreateUser(Command[Done], frozen=True, tag="create_user"):
 
     user: User
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class CreateGroup(Command[Done], frozen=True, tag="create_group"):
@@ -87,7 +87,7 @@ class CreateGroup(Command[Done], frozen=True, tag="create_group"):
 
     group: Group
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class CreateRole(Command[Done], frozen=True, tag="create_role"):
@@ -95,7 +95,7 @@ class CreateRole(Command[Done], frozen=True, tag="create_role"):
 
     role: Role
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
@@ -105,7 +105,7 @@ class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
     policy: ManagedPolicy
     document: str
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class CreateProfile(Command[Done], frozen=True, tag="create_profile"):
@@ -113,7 +113,7 @@ class CreateProfile(Command[Done], frozen=True, tag="create_profile"):
 
     profile: InstanceProfile
 
-    level_min, heavy, grows = 3, False, True
+    level_min, heavy, grows = 3, False, False
 
 
 class SetProfileRole(Command[Done], frozen=True, tag="set_profile_role"):
@@ -125,11 +125,7 @@ class SetProfileRole(Command[Done], frozen=True, tag="set_profile_role"):
     role: str
     member: bool = True
 
-    level_min, heavy = 3, False
-
-    @property
-    def grows(self) -> bool:
-        return self.member
+    level_min, heavy, grows = 3, False, False
 
 
 class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
@@ -182,7 +178,7 @@ class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
     tags: dict[str, str] = {}
     removed: tuple[str, ...] = ()
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class SetMembership(Command[Done], frozen=True, tag="set_membership"):
@@ -195,11 +191,7 @@ class SetMembership(Command[Done], frozen=True, tag="set_membership"):
     user: str
     member: bool = True
 
-    level_min, heavy = 2, False
-
-    @property
-    def grows(self) -> bool:
-        return self.member
+    level_min, heavy, grows = 2, False, False
 
 
 class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
@@ -210,11 +202,7 @@ class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
     name: str
     document: str | None
 
-    level_min, heavy = 2, False
-
-    @property
-    def grows(self) -> bool:
-        return self.document is not None
+    level_min, heavy, grows = 2, False, False
 
 
 class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
@@ -226,11 +214,7 @@ class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
     policy: Entity
     attached: bool = True
 
-    level_min, heavy = 2, False
-
-    @property
-    def grows(self) -> bool:
-        return self.attached
+    level_min, heavy, grows = 2, False, False
 
 
 class SetBoundary(Command[Done], frozen=True, tag="set_boundary"):
@@ -251,7 +235,7 @@ class CreatePolicyVersion(Command[Done], frozen=True, tag="create_policy_version
     document: str
     default: bool = False
 
-    level_min, heavy, grows = 2, False, True
+    level_min, heavy, grows = 2, False, False
 
 
 class ChangePolicyVersion(Command[Done], frozen=True, tag="change_policy_version"):

@@ -113,11 +113,13 @@ class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):
 
 class GarbageCounted(msgspec.Struct, frozen=True, tag="garbage_counted"):
     """The number of unreferenced chunks in one page. `oldest` is the revision at which the first chunk of the page lost
-    its last reference. `cursor` is where the next page starts, or None on the last page."""
+    its last reference. `cursor` is where the next page starts, or None on the last page. `has_trash` means that the
+    references of some deleted versions are not released yet."""
 
     chunks: int
     oldest: int | None
     cursor: bytes | None
+    has_trash: bool = False
 
 
 class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
@@ -215,6 +217,9 @@ class CountGarbage(Query[GarbageCounted], frozen=True, tag="count_garbage"):
 
     before: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     cursor: Annotated[bytes, msgspec.Meta(max_length=64)] = b""
+
+
+ALL_GARBAGE = CountGarbage(2**63 - 1)
 
 
 class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):

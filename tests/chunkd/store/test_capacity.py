@@ -69,3 +69,16 @@ def test_mirrors_count_as_used(tmp_path: Path) -> None:
     (folder / "base").write_bytes(bytes(SIZE))
     store.capacity.set(32 * MIB)
     assert used(store) == SIZE
+
+
+def test_a_full_disk_compacts_a_pack_of_which_less_than_a_tenth_is_deleted(tmp_path: Path) -> None:
+    store = open_disk(tmp_path, limits=LIMITS, packs=True)
+    store.seen.set_current_revision(1, store.seen.boot, 1)
+    store.capacity.set(32 * MIB)
+    names = [put(store, random_bytes(MIB // 4)) for _ in range(56)]
+    store.capacity.set(used(store))
+    assert all(store.delete(names[:5], 1000))
+    while store.compact():
+        pass
+    put(store, random_bytes(MIB))
+    assert all(store.has_chunks(names[5:]))

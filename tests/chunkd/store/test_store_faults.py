@@ -110,7 +110,7 @@ def test_a_disk_that_failed_stays_failed_and_serves_reads(store: Store, disk: Fa
 def test_a_disk_is_full_below_its_reserve(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=1000))
     name = put(store, b"kept")
-    disk.free_bytes = 1000 + 8192 + 10
+    disk.free_bytes = 500 + 8192 + 10  # small chunks may use half of the reserve
     with pytest.raises(Unavailable) as raised:
         put(store, b"eleven byte")
     assert raised.value.code == "DiskFull"
@@ -277,3 +277,16 @@ def test_a_disk_whose_chunks_cannot_be_listed_has_failed(tmp_path):
     with closing(open_disk(tmp_path, loaded=False)) as store:
         block_until(lambda: store.state()[0] == "failed")
         assert store.health.reason.endswith(": Not a directory")
+
+
+def test_on_the_drive_of_a_member_only_small_chunks_use_its_reserve(disk: FailingDisk, tmp_path: Path) -> None:
+    store = open_disk(tmp_path, disk, limits=Limits(free_percent_min=0))
+    disk.free_bytes = 2 << 30
+    assert store.state()[0] == "ok"
+    store.capacity.shares_drive_with_member = lambda: True
+    assert "2.0 GiB are reserved for the metadata" in store.state()[1]
+    put(store, bytes(1 << 20))
+    for size, disk.free_bytes in (((1 << 20) + 1, 2 << 30), (10, 1 << 30)):
+        with pytest.raises(Unavailable, match="the disk is full"):
+            put(store, bytes(size))
+    store.close()

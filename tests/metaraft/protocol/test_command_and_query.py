@@ -1,4 +1,4 @@
-"""What each command declares about itself. The table has what the release bb3c8c7 computed."""
+"""What each command declares about itself."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ DeleteBucket              1  heavy  never      all
 SetVersioning             1  light  never      all
 SetScheme                 2  light  never      all
 SetBucketEncryption       3  light  never      all
-SetBucketSetting          1  light  sometimes  all
+SetBucketSetting          1  light  never      all
 PutObject                 1  light  always     one
 CopyObject                1  heavy  always     one
 DeleteObject              1  light  never      one
@@ -29,7 +29,7 @@ PutPart                   1  light  always     none
 CopyPart                  1  heavy  always     none
 CompleteUpload            1  heavy  always     one
 AbortUpload               1  light  never      none
-AddEdge                   3  light  always     all
+AddEdge                   3  light  never      all
 RemoveEdge                3  light  never      all
 ReportEdge                3  light  never      none
 SetCompression            4  light  never      all
@@ -41,13 +41,13 @@ SetBackupSchedule         4  light  never      all
 RecordBackupCleanupError  4  light  never      all
 ForgetBackup              4  light  never      all
 SwitchFeed                3  light  never      all
-SetSubscriptions          3  light  sometimes  all
+SetSubscriptions          3  light  never      all
 RemoveSubscription        3  light  never      all
 ReplayChanges             3  light  never      all
 SkipChanges               3  light  never      all
 ReportProgress            3  light  never      none
 TrimFeed                  3  heavy  never      none
-SetLifecycle              3  light  sometimes  all
+SetLifecycle              3  light  never      all
 ApplyExpiries             3  heavy  never      expiries
 SetBucketLock             3  light  never      all
 SetRetention              3  light  never      one
@@ -57,7 +57,7 @@ StartJob                  3  heavy  always     all
 AdvanceJob                3  heavy  always     all
 SetJobState               3  heavy  never      all
 RenamePrefix              3  heavy  always     all
-SetInventory              4  heavy  sometimes  all
+SetInventory              4  heavy  never      all
 StartInventoryReport      4  heavy  always     all
 AdvanceInventoryReport    4  light  always     none
 FinishInventoryReport     4  heavy  never      all
@@ -94,12 +94,12 @@ SignOut                   4  light  never      all
 AddClass                  3  heavy  never      all
 SetClassDisks             3  heavy  never      all
 RemoveClass               3  light  never      all
-SetTarget                 3  heavy  sometimes  all
+SetTarget                 3  heavy  never      all
 RemoveTarget              3  heavy  never      all
 SetRegistry               3  heavy  never      all
 SetSharedFiles            3  heavy  never      all
 SetHostState              3  heavy  never      all
-SetReplication            3  heavy  sometimes  all
+SetReplication            3  heavy  never      all
 AdvanceLink               3  heavy  always     all
 RecordDelivery            3  light  never      one
 RecordDeliveries          4  heavy  never      notes
@@ -115,33 +115,33 @@ Rewrite                   3  heavy  never      one
 RecordRewriteError        3  light  never      none
 ConfirmClock              3  light  never      all
 Touch                     1  light  never      all
-AddNamedKey               3  light  always     all
+AddNamedKey               3  light  never      all
 ChangeNamedKey            3  light  never      all
 RotateNamedKey            3  light  never      all
 ResealNamedKey            3  light  never      all
 RemoveNamedKey            3  light  never      all
 RewrapKeys                3  heavy  never      none
 SetObjectKey              3  light  never      one
-AddUser                   1  light  always     all
+AddUser                   1  light  never      all
 RemoveUser                1  light  never      all
 JoinAccount               3  light  never      all
-AddAccessKey              1  light  always     all
+AddAccessKey              1  light  never      all
 RemoveAccessKey           1  light  never      all
-CreateUser                2  light  always     all
-CreateGroup               2  light  always     all
-CreateRole                2  light  always     all
-CreatePolicy              2  light  always     all
-CreateProfile             3  light  always     all
-SetProfileRole            3  light  sometimes  all
+CreateUser                2  light  never      all
+CreateGroup               2  light  never      all
+CreateRole                2  light  never      all
+CreatePolicy              2  light  never      all
+CreateProfile             3  light  never      all
+SetProfileRole            3  light  never      all
 DeleteEntity              2  light  never      all
 RenameEntity              2  light  never      all
 ChangeRole                2  light  never      all
-TagEntity                 2  light  always     all
-SetMembership             2  light  sometimes  all
-SetInlinePolicy           2  light  sometimes  all
-AttachPolicy              2  light  sometimes  all
+TagEntity                 2  light  never      all
+SetMembership             2  light  never      all
+SetInlinePolicy           2  light  never      all
+AttachPolicy              2  light  never      all
 SetBoundary               2  light  never      all
-CreatePolicyVersion       2  light  always     all
+CreatePolicyVersion       2  light  never      all
 ChangePolicyVersion       2  light  never      all
 ChangeAccessKey           2  light  never      all
 ReportKeyUse              2  heavy  always     all
@@ -153,18 +153,8 @@ GROWS_IF = {
     "Transact": lambda command: (
         not {type(one).__name__ for one in command.operations} <= {"DeleteObject", "CheckObject"}
     ),
-    "SetBucketSetting": lambda command: command.value is not None,
-    "SetSubscriptions": lambda command: bool(command.subscribers),
-    "SetInventory": lambda command: command.definition is not None,
-    "SetLifecycle": lambda command: command.rules is not None,
     "RecordVerificationStep": lambda command: bool(command.repairs),
-    "SetReplication": lambda command: command.rules is not None,
-    "SetTarget": lambda command: not command.target.revision,
-    "SetInlinePolicy": lambda command: command.document is not None,
     "SetAcl": lambda command: command.acl not in (None, ()),
-    "AttachPolicy": lambda command: command.attached,
-    "SetProfileRole": lambda command: command.member,
-    "SetMembership": lambda command: command.member,
 }
 
 OF_OPERATION = {"CheckObject": "none", "RenameObject": "two"}

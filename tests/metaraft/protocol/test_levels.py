@@ -350,6 +350,7 @@ FIELDS_OF_6 = {
 
 FIELDS_OF_7 = {
     "Retention": ["running_until_ms", "dated_ms"],
+    "MarkGarbage": ["kept"],
     "SetScheme": ["restarts"],
     "RepairScan": ["outages"],
     "RepairProgress": ["tolerated"],

@@ -32,6 +32,6 @@ def test_members_and_disks_name_a_lack_of_inodes(tmp_path, monkeypatch, inodes, 
     assert space.is_low(Limits()) == is_low
     for text in (
         space.describe_shortage(Limits(), 0),
-        Capacity(Disk(), Layout(tmp_path)).describe_why_disk_is_full(0, 0),
+        Capacity(Disk(), Layout(tmp_path)).describe_why_disk_is_full(0, Limits()),
     ):
         assert (f"{tmp_path} has {free} inodes free" in text) == is_low

@@ -155,3 +155,15 @@ def test_a_leader_on_a_hard_drive_hands_over_to_a_healthy_member_on_an_ssd() -> 
         return reports.choose_next_leader({2: 0, 3: 0}, led_s)
 
     assert [successor(), successor(own_ssd=True), successor(short=True), successor(led_s=1)] == [3, None, None, None]
+
+
+def test_small_writes_are_allowed_while_a_majority_has_its_reserve() -> None:
+    def allows(**changes) -> bool:
+        reports = weighed(replace(report("2.1", short=True), **changes))
+        assert reports.growth_refusal is not None
+        return reports.allows_small_writes
+
+    assert allows(has_reserve=True)
+    assert not allows(has_reserve=False)
+    assert not allows(has_reserve=True, room_used_up=True)
+    assert not allows(has_reserve=True, short_of_map=True)

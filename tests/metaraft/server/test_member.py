@@ -474,14 +474,17 @@ async def add_setting(client, name, size):
     return True
 
 
-async def test_near_the_end_of_the_map_only_deletions_pass_and_they_free_space():
+async def test_near_the_end_of_the_map_growth_is_refused_and_deletions_free_space():
     limits = msgspec.structs.replace(SMALL, map_bytes=3 << 20)
     async with running_members(members=1, limits=limits) as (members, client):
         await client.commit(new_bucket("a"), deadline=soon())
         member, count = members.running[1], 0
-        while await add_setting(client, f"s{(count := count + 1)}", 60_000):
+        while member._reports.growth_refusal is None:
+            assert await add_setting(client, f"s{(count := count + 1)}", 60_000)
             await bucket_names(client)  # waits for the transaction
             member._evaluate_health(member._build_health_report())
+        with pytest.raises(Unavailable, match="map_bytes"):
+            await client.commit(new_bucket("b"), deadline=soon())
         (status,) = await client.status()
         assert 0.9 <= status.database_bytes / status.map_bytes < 0.93
         assert "trilith settings set limits.map_bytes=1GiB" in status.shortage

@@ -5,12 +5,14 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.errors import Unavailable
-from cluster.limits import Limits
+from cluster.limits import MIB, Limits
 from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
+from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import SetAcl
 from metaraft.protocol.commands.steward import RaiseLevel, ResumeCluster
+from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.commands import (
     AttachPolicy,
@@ -20,7 +22,7 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import Entity, Grant
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, decode_commit_response, encode
-from metaraft.protocol.model import Replicated
+from metaraft.protocol.model import Part, Replicated
 from metaraft.server.proposals import LOW_SPACE_COMMANDS_MAX, REENCODE_BYTES_MIN, ProposalQueue
 from metaraft.state.machine import decode_batch
 from metaraft.storage.applier import ExecutedEntry
@@ -187,18 +189,18 @@ def test_while_space_is_short_only_commands_that_do_not_grow_are_accepted() -> N
 @pytest.mark.parametrize(
     ("command", "accepted"),
     [
-        (SetMembership("a", "g", "u"), False),
+        (SetMembership("a", "g", "u"), True),
         (SetMembership("a", "g", "u", member=False), True),
-        (AttachPolicy(Entity("user", "a", "u"), Entity("policy", "a", "p")), False),
+        (AttachPolicy(Entity("user", "a", "u"), Entity("policy", "a", "p")), True),
         (AttachPolicy(Entity("user", "a", "u"), Entity("policy", "a", "p"), attached=False), True),
-        (SetInlinePolicy(Entity("user", "a", "u"), "p", "{}"), False),
+        (SetInlinePolicy(Entity("user", "a", "u"), "p", "{}"), True),
         (SetInlinePolicy(Entity("user", "a", "u"), "p", None), True),
         (SetAcl("b", "k", (Grant("a", "READ"),)), False),
         (SetAcl("b", "k", ()), True),
         (ChangeAccessKey("AK", active=False), True),
     ],
 )
-def test_while_space_is_short_access_can_be_taken_away(command: Command, accepted: bool) -> None:
+def test_while_space_is_short_access_rules_can_be_changed(command: Command, accepted: bool) -> None:
     commits = ProposalQueue(Limits())
     body = encode(Envelope(2, 1, b"k" * 16, 1000, command))
     reply = Kept()
@@ -224,13 +226,13 @@ def test_commands_that_wait_when_the_space_is_used_up_are_refused_and_did_not_ha
     assert (commits.pending, commits.waiting_bytes, commits.take_batches(1, 0.0, 2)) == (0, 0, [])
 
 
-def test_while_space_is_short_a_setting_can_be_removed_and_not_written() -> None:
+def test_while_space_is_short_a_setting_can_be_written_and_removed() -> None:
     commits = ProposalQueue(Limits())
     full = Unavailable("NoSpace", "full")
     writes, removes = (
         encode(Envelope(1, 1, b"k" * 16, 1000, SetBucketSetting("b", "cors", value))) for value in (b"rules", None)
     )
-    assert add(commits, writes, refusal=full).refusal == ("unavailable", "NoSpace")
+    assert add(commits, writes, refusal=full).open
     assert add(commits, removes, refusal=full).open
 
 
@@ -260,3 +262,18 @@ def test_a_decoded_batch_stands_only_for_the_entry_that_was_proposed():
     queue.record_proposed_batches([(7, 2)], 1)
     assert queue.batch_at(7, 2) == replace(decode_batch(entry), has_checked_versions=True)
     assert queue.batch_at(7, 3) is None
+
+
+@pytest.mark.parametrize(
+    ("size", "allows_small", "passes"), [(MIB, True, True), (MIB + 1, True, False), (1, False, False)]
+)
+def test_only_small_writes_use_the_reserve(size, allows_small, passes) -> None:
+    command = PutPart(
+        "b", 1, "k", bytes(16), 1, "", Part(size, bytes(16), (), Replicated(3)), (StoredChunk(bytes(32), size, ()),)
+    )
+    body = encode(replace(msgspec.msgpack.decode(envelope(1), type=Envelope), command=command))
+    space = {"refusal": Unavailable("NoSpace", "low"), "allows_small": allows_small}
+    assert (
+        ProposalQueue(Limits()).add(body, Kept(), deadline=FAR, state_time_ms=500, level=1, level_max=1, **space)
+        is passes
+    )

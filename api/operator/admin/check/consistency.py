@@ -10,7 +10,8 @@ Rules:
   to date (`api.steward.repair.reconciler`).
 * A check deletes nothing, and is throttled in favour of clients.
 * The cluster may serve clients during a check. No chunk is deleted within `timings.horizon_s` of its last reference
-  (`horizon_full_s` while a disk is nearly full), so a chunk that is found missing was referenced recently.
+  (`horizon_full_s` while a disk is nearly full, seconds while writes lack space), so a chunk that is found missing was
+  referenced recently.
 """
 
 import msgspec

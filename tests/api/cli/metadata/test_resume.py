@@ -34,7 +34,7 @@ async def test_nothing_is_sent_or_deleted_until_the_cluster_is_resumed(run):
         await near.put("a")
         await near.replicate()
         workers = {"replication", "subscriptions", "lifecycle", "past", "rewriting", "orphans", "garbage_collection"}
-        workers |= {"backups", "surplus", "inventory", "lifecycle_ranges"}
+        workers |= {"backups", "surplus", "inventory", "lifecycle_ranges", "early_collection"}
         await until(paused, workers.__eq__)
         assert f"replication of data to far ({far.url}/data)" in (await run(near.cluster, "--plan")).stdout
         assert (await run(near.cluster)).exit_code != 0
