@@ -150,6 +150,8 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         stay in the future after the wall clock is corrected.
         """
         latest_ms = max(self.wall_ms, self.counted_ms + (self.paused_ms if self.ranges else 0))
+        if self.ranges and self.ranges[-1].lead_ms:  # the lead is measured from the wall clock
+            return latest_ms
         return latest_ms if abs(state_time_ms - latest_ms) > TOLERANCE_MS else state_time_ms
 
     # ---- the age of what has a date
@@ -170,7 +172,10 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         If the clock has shown that date more than once, the result gives the lowest age.
         """
         leads = (one.lead_ms for one in self.ranges if one.first_ms - TOLERANCE_MS <= date_ms < self._end_ms(one))
-        return min(leads, default=0)
+        if (lead_ms := min(leads, default=0)) <= 0:
+            return lead_ms
+        # Within the tolerance, the time for expiry includes short downtimes, which may have preceded this date.
+        return lead_ms - max(0, self.expiry_clock.trusted_now_ms - self.counted_ms - self.paused_ms)
 
     def dates_written_before(self, expiry_ms: int) -> tuple[int, int]:
         """Return two bounds for the dates of the data that was written before a time for expiry.

@@ -23,6 +23,11 @@ def test_nothing_expires_early_in_fresh_seeds(seeds):
 
 
 @pytest.mark.exhaustive
+def test_a_version_that_was_imported_under_a_wrong_clock_ages_from_its_successor():
+    assert campaign.run(range(2, 3), simulate, echo=click.echo).broken == {}
+
+
+@pytest.mark.exhaustive
 def test_a_marker_makes_an_old_version_due_within_the_same_command():
     ended = CliRunner().invoke(main, ["lifecycle", "--seeds", "688028251248-688028251248"])
     assert ended.exit_code == 0, ended.output

@@ -17,6 +17,8 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.locks import SetRetention
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import ConfirmClock
+from metaraft.protocol.inventory import Inventory, InventoryDefinition
+from metaraft.protocol.jobs import JobStarter
 from metaraft.protocol.locks import DAY_MS, BucketLock, DefaultRetention, Lock, Retention
 from metaraft.protocol.model import Replicated, VersionSelector
 from metaraft.protocol.results import Failed
@@ -167,3 +169,16 @@ def test_what_is_written_after_a_pause_of_the_machine_does_not_age_when_a_restar
     after_ms = server.date_ms()
     server.restart(0)
     assert (server.age_ms(before_ms), server.age_ms(after_ms)) == (5 * DAY_MS + 1000, 0)
+
+
+def test_a_short_restart_before_a_wrong_date_adds_nothing_to_its_age():
+    server = Server()
+    server.boot(600_000, TEN_YEARS_MS)
+    date_ms = server.date_ms()
+    server.boot(0)
+    assert server.age_ms(date_ms) == 0
+
+
+def test_a_daily_inventory_is_due_after_a_clock_that_was_some_days_ahead():
+    inventory = Inventory("i", InventoryDefinition(b"", JobStarter("ann", "ann"), 1), START_MS + 5 * DAY_MS)
+    assert [inventory.is_due(START_MS + days * DAY_MS, 7) for days in (0, 4, 5)] == [True, False, True]

@@ -14,7 +14,7 @@ it.
 """
 
 from bisect import bisect_right
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -87,15 +87,16 @@ class _UnexpiredVersionsSummary(msgspec.Struct, array_like=True):
     latest_ms: int = 0
     """The latest creation time among the key's older versions that are due to expire."""
 
-    def noncurrent_since_ms(self, version: ListedVersion) -> int:
+    def noncurrent_since_ms(self, version: ListedVersion, age_start_ms: Callable[[int, int], int]) -> int:
         """Return the time since which `version` has been noncurrent, which normally is when its successor was created.
 
         A successor's imported creation date only counts if `version` was imported too, so that an import does not make
-        the bucket's own versions expire early. Imported dates can be in any order.
+        the bucket's own versions expire early. Imported dates can be in any order. `age_start_ms` corrects a date
+        from a wrong clock.
         """
         if version.arrived_ms:
-            return max(self.created_ms, self.latest_ms, version.created_ms)
-        return self.arrived_ms or self.created_ms
+            return max(self.latest_ms, *(age_start_ms(one.created_ms, one.arrived_ms) for one in (self, version)))
+        return age_start_ms(self.arrived_ms or self.created_ms, 0)
 
 
 class _ScanPosition(msgspec.Struct, array_like=True):
@@ -242,12 +243,12 @@ class _LifecycleScanStep:
         """
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
-            since_ms = self._age_start_ms(kept.noncurrent_since_ms(version), version.arrived_ms)
+            since_ms = kept.noncurrent_since_ms(version, self._age_start_ms)
             scheduled = self._rules.noncurrent_version_expiration(
                 version.key, since_ms, kept.count - 1, size, version.tags
             )
             if self._propose_action_if_due("noncurrent", scheduled, version, kept.revision):
-                kept.latest_ms = max(kept.latest_ms, version.created_ms)
+                kept.latest_ms = max(kept.latest_ms, self._age_start_ms(version.created_ms, version.arrived_ms))
                 return
             if size is not None and self._rules.has_moves:
                 moves = self._rules.noncurrent_version_transitions(

@@ -199,6 +199,7 @@ def test_the_status_of_an_access_key_changes_and_its_use_is_kept() -> None:
     key = identity(metadata).key
     assert (key.active, key.expires_ms, key.description, key.policy, key.used) == (True, 5, "backup", "", None)
     revision = identity(metadata).access_revision
+    done(metadata, ReportKeyUse({"AKben": KeyUse(2 * metadata.now_ms)}))  # from a wrong clock
     done(metadata, ReportKeyUse({"AKben": KeyUse(20, region="eu"), "none": KeyUse(1), "k" * 5000: KeyUse(1)}))
     done(metadata, ReportKeyUse({"AKben": KeyUse(19)}))
     assert identity(metadata).key.used == KeyUse(20, region="eu")

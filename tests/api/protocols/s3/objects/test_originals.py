@@ -8,6 +8,7 @@ from api.core.operations.values import ObjectToCopy
 from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET
 from api.protocols.s3.protocol import xml
 from api.runtime.http.version_ids import normalize_for_idempotency_key, parse_version
+from metaraft.protocol.locks import Lock, Retention
 from tests.api.originals import DATE, KMS, UUID, given
 from tests.api.protocols.s3.local_dialect import completion, crc32, md5
 from tests.api.protocols.s3.signed_client import Client, code
@@ -114,3 +115,7 @@ def test_an_id_of_level_4_gives_the_idempotency_key_of_that_release():
         "b", "k", (5,)
     )
     assert normalize_for_idempotency_key(parse_version(UUID)) != normalize_for_idempotency_key(parse_version(OF_AWS))
+
+
+def test_a_retention_gives_the_idempotency_key_of_level_6():
+    assert normalize_for_idempotency_key(Lock(Retention("COMPLIANCE", 5))) == Lock(("COMPLIANCE", 5))
