@@ -32,7 +32,7 @@ def idling(tmp_path, monkeypatch):
     async def become_idle():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
-                run_idle_tracker, SimpleNamespace(base=tmp_path, path=tmp_path.joinpath, identity=Identity())
+                run_idle_tracker, SimpleNamespace(base=tmp_path, unresolved_path=tmp_path.joinpath, identity=Identity())
             )
             await trio.sleep(3.5 * TICK_S)
             assert is_idle()
