@@ -150,8 +150,6 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         stay in the future after the wall clock is corrected.
         """
         latest_ms = max(self.wall_ms, self.counted_ms + (self.paused_ms if self.ranges else 0))
-        if self.ranges and self.ranges[-1].lead_ms:  # the lead is measured from the wall clock
-            return latest_ms
         return latest_ms if abs(state_time_ms - latest_ms) > TOLERANCE_MS else state_time_ms
 
     # ---- the age of what has a date
