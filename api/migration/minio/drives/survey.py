@@ -101,6 +101,7 @@ class DriveScanResult:
     * `unverified` counts the files in the `fs` layout that have no ETag or checksum to verify them.
     * `losses` lists the items that cannot be imported, and `notes` the other differences.
     * `headers_left_out` has an example object for each header that is not copied.
+    * `is_for_takeover` means that the target is a new cluster, whose configurable limits have their defaults.
     * `has_hard_drives` is None if the kernel does not report the kind of a drive. `took_s` is the duration of the walk.
     """
 
@@ -115,6 +116,7 @@ class DriveScanResult:
     listings: ListingCache | None = None
     has_hard_drives: bool | None = False
     took_s: float = 0.0
+    is_for_takeover: bool = False
     _sum: int = 0
 
     @property
@@ -171,10 +173,12 @@ def scan_minio_drives(
 ) -> DriveScanResult:
     """Walk `buckets` (by default all) on MinIO's drives, fill `listings`, and return the results.
 
+    With `users`, the scan is the plan of a takeover: it includes the users, and all that a new cluster would refuse.
+
     Raises Refused (CannotRead) if this process cannot read the files, Refused (CannotRecord) if a temporary file cannot
     be written, and Corrupt (Unreadable) if too many drives cannot be listed.
     """
-    found = DriveScanResult(notes=[*volume.layout.notes], listings=listings)
+    found = DriveScanResult(notes=[*volume.layout.notes], listings=listings, is_for_takeover=users)
     began, spins = time.monotonic(), {*map(is_on_spinning_drive, volume.layout.folders)} if IS_LINUX else {None}
     found.has_hard_drives = True in spins or (None if None in spins else False)
     for name in () if buckets else volume.buckets(leftovers=True):
@@ -292,7 +296,7 @@ def _scan_key(found: DriveScanResult, volume: Volume, bucket: BucketScanTotals, 
             for header in content.headers_left_out:
                 found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
                 stays = True
-            if reason := _why_metadata_is_refused(content):
+            if found.is_for_takeover and (reason := _why_metadata_is_refused(content)):
                 found.losses.add(f"{bucket.name}/{key.name}", reason)
                 stays = True
             contents.append(content)

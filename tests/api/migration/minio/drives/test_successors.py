@@ -176,3 +176,4 @@ def test_the_plan_lists_what_the_new_cluster_would_refuse(volume, tmp_path, monk
         *("first/large", "second", "user ann", "policy readwrite of user bob", "member bob of group two", "key app"),
         *("policy no reading", "policy no reading of user carl", "key carl"),
     }
+    assert "first/large" not in scan_minio_drives(volume(files), users=False).losses.first  # its limit may be higher
