@@ -36,6 +36,9 @@ CHANGES_FILE = "changes.json"
 CHOICES_FILE = "choices.json"
 """The file that records what a server's owner has asked of its layout (`cluster.planner.model.Choices`)."""
 
+STANDBY_FILE = "standby.secret"
+"""The file that marks a server as a standby (`cluster.local.standby`)."""
+
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
@@ -77,6 +80,7 @@ HOST_FILES = (
     HostFile("address.json"),
     HostFile("restored.json", is_needed=True, is_set_aside=True),
     HostFile("restoring"),
+    HostFile(STANDBY_FILE, is_needed=True, is_set_aside=True),
     HostFile("joining.json"),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),

@@ -18,6 +18,7 @@
 * Object versions keep the old cluster's id as their origin, so that bucket replication recognizes their copies. Each
   replication link is verified.
 * The registry of node keys and the shared files are removed. The new hosts register their own keys.
+* The standbys are removed, because they follow the old log. The new cluster is not fenced.
 * The disks' addresses are cleared, so that the new cluster never connects to a host of the old one.
 * The slots are assigned to the new members. The stewards' lease and shares are removed, so that the next stewards need
   not wait for them to expire. The stored results of commands are kept, so a client that repeats a command gets the
@@ -59,6 +60,7 @@ from metaraft.rows.schema import (
     space_key,
 )
 from metaraft.rows.slices import RESERVATIONS_KEY, SHARES_KEY
+from metaraft.rows.standbys import all_standbys, standby_key
 from metaraft.storage.database import ORIGIN_INDEX, DatabaseOrigin
 from metaraft.storage.inspect import FORMAT_KEY, DatabaseFormat
 from metaraft.storage.member_folder import create_member_files, open_journal
@@ -100,7 +102,7 @@ def restore_member_from_backup(file: Path, config: Config, node: MemberConfig) -
         DatabaseOrigin(
             manifest.cluster_id,
             write_database,
-            _reset_rows_without_disks if restored_backup_run(Path(config.base)) else reset_rows_for_restore,
+            reset_rows_without_disks if restored_backup_run(Path(config.base)) else reset_rows_for_restore,
         ),
     )
     journal = open_journal(config, node)
@@ -121,6 +123,10 @@ def reset_rows_for_restore(rows: Rows) -> None:
         _clear_running_and_failed_backups(rows, int.from_bytes(key[1:]))
     rows.put(PAUSE_KEY, b"")
     delete_host_trust_rows(rows)
+    for standby in all_standbys(rows):
+        rows.delete(standby_key(standby.name))
+    if state is not None and _decode_state(state).fenced_by:
+        rows.put(STATE_KEY, encode_row(replace(_decode_state(state), fenced_by="")))
     for disk in list(all_disks(rows)):
         rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
     for key in (LEASE_KEY, SHARES_KEY, RESERVATIONS_KEY):
@@ -128,7 +134,7 @@ def reset_rows_for_restore(rows: Rows) -> None:
             rows.delete(key)
 
 
-def _reset_rows_without_disks(rows: Rows) -> None:
+def reset_rows_without_disks(rows: Rows) -> None:
     """Convert the rows like `reset_rows_for_restore`, and also remove all disks, for a restore from a full backup.
 
     Chunk rows still refer to the old disks, but a replica on a disk without a row does not count.

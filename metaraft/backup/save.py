@@ -25,6 +25,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavaila
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
 from cluster.local.setup import encode_host_config_backup
+from cluster.local.standby import refuse_on_standby
 from cluster.rpc.server import TransferPool, TransferStream
 from metaraft.backup.backup_file import (
     FOOTER_BYTES,
@@ -103,6 +104,7 @@ def save_backup(
     Unavailable if no member can send a snapshot (NoQuorum and others); Corrupt if verification fails; and OSError if
     the drive fails. An existing file is unchanged after an error.
     """
+    refuse_on_standby(config.base, "make backups at the primary")
     if file.exists() and not replace:
         raise Refused("FileExists", f"{file} already exists; use --force to replace it")
     partial = file.with_name(file.name + PARTIAL_SUFFIX)

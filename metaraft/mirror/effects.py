@@ -5,7 +5,7 @@ from enum import IntEnum
 import msgspec
 
 from cluster.errors import UNDECODABLE
-from metaraft.protocol.commands import bucket_snapshots, chunks, edges, named_keys, rewrites, steward
+from metaraft.protocol.commands import bucket_snapshots, chunks, edges, named_keys, rewrites, standbys, steward
 from metaraft.protocol.iam import commands as iam
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, is_command_batch
 
@@ -31,6 +31,7 @@ _ROUTINE = (
     chunks.ReleaseChunkReferences,
     chunks.MarkGarbage,
     edges.ReportEdge,
+    standbys.ReportStandby,
 )
 _ERASING = (
     bucket_snapshots.EraseKey,

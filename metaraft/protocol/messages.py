@@ -79,6 +79,7 @@ class Method(enum.IntEnum):
     * READ_AFTER: the body is as for READ_AT, but the member waits for the index. The response is a
       `metaraft.direct.notices.Answer`, or empty for an empty query.
     * SEND_COMMIT: there is no body. It requests a heartbeat from the leader.
+    * STANDBY, STANDBY_CONTACTS: see `metaraft.protocol.standbys`.
     """
 
     RAFT = 1
@@ -107,6 +108,8 @@ class Method(enum.IntEnum):
     SEND_COMMIT = 32
     HISTORY = 33
     LOGS = 40
+    STANDBY = 50
+    STANDBY_CONTACTS = 51
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]

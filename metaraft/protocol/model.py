@@ -724,3 +724,5 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     paused: bool = False
     level: int = 0  # the cluster's feature level; members whose release supports only levels up to 3 report 0
     collected_ms: int = 0  # the date of the last round of garbage collection; 0 below level 7
+    standbys: int = 0
+    fenced_by: str = ""  # the standby that has replaced the cluster

@@ -60,6 +60,7 @@ from metaraft.query.frequent import (
 from metaraft.query.full_pages import fill_listing_page
 from metaraft.query.jobs import list_job_source_target_pairs, list_jobs
 from metaraft.query.slices import list_steward_shares
+from metaraft.query.standbys import list_standbys
 from metaraft.query.stripes import list_erasure_schemes
 from metaraft.rows.classes import all_storage_classes
 from metaraft.rows.lookups import (
@@ -85,6 +86,7 @@ from metaraft.rows.schema import (
     space_key,
 )
 from metaraft.rows.sign_outs import effective_sign_outs
+from metaraft.rows.standbys import all_standbys
 from metaraft.state.machine import apply_as_dry_run
 
 _SPACES = range(1 << 32)
@@ -191,6 +193,8 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             paused=is_paused(rows),
             level=state.level,
             collected_ms=state.collected_ms,
+            standbys=len(all_standbys(rows)),
+            fenced_by=state.fenced_by,
         ),
         version,
     )
@@ -275,6 +279,7 @@ _QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     WatchFeeds: feeds.find_changed_feeds,
     queries.backups.ListBackups: backups.list_backups,
     queries.edges.ListEdges: edges.list_edges,
+    queries.standbys.ListStandbys: list_standbys,
     queries.edges.ReadEvictions: edges.read_cache_evictions,
     queries.lifecycle.GetLifecycle: with_bucket_or_alias_lookup(lifecycle.get_lifecycle),
     queries.lifecycle.ListLifecycleScans: lifecycle.list_lifecycle_scans,

@@ -7,7 +7,7 @@ member contributes its entire journal, because entries beyond its commit index m
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,7 +22,7 @@ from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_packed
 from metaraft.journal.records import HEADER_BYTES, SegmentHeader, decode_header
 from metaraft.journal.segments import JournalOwner, read_journal_owner, replay_segments
 from metaraft.mirror.reader import Mirror, find_mirrors
-from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
+from metaraft.protocol.commands import chunks, disks, edges, node_keys, standbys, steward
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -57,6 +57,7 @@ _BACKGROUND_COMMANDS = (
     chunks.AddHolders,
     disks.RegisterDisk,
     edges.ReportEdge,
+    standbys.ReportStandby,
     node_keys.SetHostState,
     node_keys.SetRegistry,
     node_keys.SetSharedFiles,
@@ -167,13 +168,11 @@ class MetadataSource:
         except (Corrupt, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def summarize_changes_after_position(self, position: LogPosition) -> ChangeSummary:
+    def summarize_changes_after_position(self, position: LogPosition, *, is_fenced: bool = False) -> ChangeSummary:
         """Summarize the commands of clients and operators in the log after `position`."""
         number, names = 0, list[str]()
-        for entry in self.entries(position):
-            if is_command_batch(entry.data):
-                found = [*filter(None, map(_describe_command, _decode_batch(entry.data).envelopes))]
-                number, names = number + len(found), [*names, *found][:_NAMES_MAX]
+        for name in describe_changes(self.entries(position), is_fenced=is_fenced):
+            number, names = number + 1, [*names, name][:_NAMES_MAX]
         first = min((LogPosition(one.term, one.first) for one in self.log.spans), default=self.end)
         return ChangeSummary(
             number,
@@ -311,16 +310,26 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
         )
 
 
-def _describe_command(envelope: msgspec.Raw) -> str:
-    """Describe a command by its type, bucket and key. Returns an empty string for background commands."""
-    try:
-        command = _decode_envelope(envelope).command
-    except UNDECODABLE:
-        return "an unknown command of a later Trilith release"
-    if isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0)):
-        return ""
-    path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
-    return f"{type(command).__name__} {'/'.join(path)}".rstrip()
+def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> Iterator[str]:
+    """Describe each command of a client or an operator by its type, and its bucket and key or its name.
+
+    Commands that a fenced cluster has refused are omitted. `is_fenced` is the state before the first entry.
+    """
+    for envelope in (
+        each for one in entries if is_command_batch(one.data) for each in _decode_batch(one.data).envelopes
+    ):
+        try:
+            command = _decode_envelope(envelope).command
+        except UNDECODABLE:
+            yield "an unknown command of a later Trilith release"
+            continue
+        if isinstance(command, standbys.FenceCluster):
+            is_fenced = True
+        elif isinstance(command, standbys.RemoveStandby) and command.unfences:
+            is_fenced = False
+        elif not (is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0))):
+            path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
+            yield f"{type(command).__name__} {'/'.join(path) or getattr(command, 'name', '')}".rstrip()
 
 
 def run_catching_damage[T](function: Callable[[], T], result: type[T]) -> T | str:

@@ -58,6 +58,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | TARGET | name | `Target` |
 | TRUST | `r`, `s`, or `h` and a public key | the `Registry`; the `SharedFiles`; a `HostState` |
 | EDGE | name | `Edge` |
+| STANDBY | `s` and name, or `p` | `Standby`; the `Predecessor` of a promoted standby |
 | BACKUP | space, destination | `BackupRecord` |
 | PAUSE | | empty: the cluster was restored, and not yet resumed |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | a bucket's `ReplicationRuleSet`; a `Link` |
@@ -164,6 +165,7 @@ class Kind(enum.IntEnum):
     REWRITE_PROGRESS = 0x4D
     CLASS = 0x50
     EDGE = 0x58
+    STANDBY = 0x59
     TRUST = 0x60
     PAST = 0x68
     PREVIOUS = 0x69
@@ -197,6 +199,7 @@ class State(msgspec.Struct, array_like=True):
     * From level 5 on, `gained_ms` is the total by which the cluster clock (state time) has advanced more than the
       elapsed time that the leaders measured.
     * From level 7 on, `collected_ms` is the date of the last round of garbage collection.
+    * `fenced_by` is the name of the standby that has replaced the cluster (`metaraft.state.standbys`).
     """
 
     state_time_ms: int = 0
@@ -210,8 +213,16 @@ class State(msgspec.Struct, array_like=True):
     host_changes: int = 0
     gained_ms: int = 0
     collected_ms: int = 0
+    fenced_by: str = ""
 
-    added: ClassVar = {"access_revision": 2, "clock": 3, "host_changes": 3, "gained_ms": 5, "collected_ms": 7}
+    added: ClassVar = {
+        "access_revision": 2,
+        "clock": 3,
+        "host_changes": 3,
+        "gained_ms": 5,
+        "collected_ms": 7,
+        "fenced_by": 7,
+    }
 
     @property
     def results_ms(self) -> int:

@@ -75,6 +75,7 @@ from metaraft.server.reads import check_query_size
 from metaraft.server.ready_loop import STALLED_SYNC_S, ReadyLoop
 from metaraft.server.registry_copy import send_host_keys, sync_key_registry_to_host
 from metaraft.server.slowdown import DatabaseCopyThrottle
+from metaraft.server.standbys import StandbyServer
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish_snapshot_install
@@ -213,6 +214,9 @@ class Member:
             histories=self._histories,
         )
         self._snapshots = SnapshotServer(self.copier, self._directory, slot_of=self._callers.require_member_slot)
+        self._standbys = StandbyServer(
+            self.store, self.journal, self._snapshots, self._callers, lambda: self.ready_loop.applier.commit
+        )
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
         )
@@ -288,6 +292,8 @@ class Member:
                     Method.SNAPSHOT_OFFER: snapshots.handle_snapshot_offer,
                     Method.SNAPSHOT_READ: snapshots.handle_snapshot_read,
                     Method.SNAPSHOT_DONE: snapshots.handle_snapshot_done,
+                    Method.STANDBY: self._standbys.handle_relayed_call,
+                    Method.STANDBY_CONTACTS: self._standbys.handle_contacts,
                 },
                 inline={
                     Method.COMMIT: self._handle_commit,
@@ -460,6 +466,7 @@ class Member:
             ready_loop.is_on_hard_drive = self._spins or ready_loop.journal_sync_times.suggests_hard_drive
             self._divergence.set_majority_slots(status.membership.quorum_slots)
             self._divergence.add_row_checksums(self._node.slot, report.points, trio.current_time())
+            self._standbys.record_role(is_leader=ready_loop.is_leader)
             if ready_loop.is_leader:
                 ready_loop.maybe_promote_learner()
                 leader_status = encode(self._build_leader_status())
@@ -621,6 +628,9 @@ class Member:
         if now < self._cut_at or journal.bytes_after_compaction(min(needed_from(), highest)) >= journal.bytes:
             return
         self._cut_at = now + LOG_COMPACTION_INTERVAL_S
+        highest = min(highest, await self._standbys.oldest_needed_index(allowance.most))
+        if journal.bytes_after_compaction(highest) >= journal.bytes:
+            return
         with translate_disk_errors():
             async with self.compaction.lock:
                 durable = await trio.to_thread.run_sync(self.store.sync)

@@ -5,7 +5,7 @@
   requester gets its own snapshot. The newest batches stay in memory, so that a transfer can resume after a lost
   connection.
 * A member of an earlier release accepts only the bytes of a file. So its snapshot is first written to the sender's
-  drive.
+  drive. A standby gets such a file too. Its handler authenticates it, and passes a `slot` that no member has.
 * A snapshot is discarded when its requester has received it, refuses it, or sends no request for
   `NO_PROGRESS_TIMEOUT_S`.
 """
@@ -132,10 +132,10 @@ class SnapshotServer:
 
     # ---- requests from other members
 
-    async def handle_snapshot_offer(self, request: Request) -> bytes:
+    async def handle_snapshot_offer(self, request: Request, slot: int = 0) -> bytes:
         """Handle SNAPSHOT_OFFER: describe the requester's current snapshot, starting a new one if necessary."""
         await trio.lowlevel.checkpoint()
-        slot, wanted = self._slot_of(request), request.decode_body(decode_snapshot_request, _BAD_REQUEST)
+        slot, wanted = slot or self._slot_of(request), request.decode_body(decode_snapshot_request, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
         if transfer is not None and (offer := transfer.offer) is not None:
             if is_refused := offer.blake3 == wanted.refused:
@@ -158,10 +158,10 @@ class SnapshotServer:
             raise Unavailable("CopyUnderWay", "the snapshot is still being created", retry_after_s=1.0)
         return encode(transfer.offer)
 
-    async def handle_snapshot_read(self, request: Request) -> bytes:
+    async def handle_snapshot_read(self, request: Request, slot: int = 0) -> bytes:
         """Handle SNAPSHOT_READ: return a batch of rows as soon as it is ready, or a piece of the snapshot file."""
         await trio.lowlevel.checkpoint()
-        slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
+        slot, piece = slot or self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
         if transfer is None or transfer.offer is None or transfer.offer.blake3 != piece.blake3:
             raise _no_such_snapshot_error()
@@ -188,10 +188,10 @@ class SnapshotServer:
         await self._copier.throttle(began, len(content))
         return content
 
-    async def handle_snapshot_done(self, request: Request) -> bytes:
+    async def handle_snapshot_done(self, request: Request, slot: int = 0) -> bytes:
         """Handle SNAPSHOT_DONE: discard the snapshot, because the requester has received it."""
         await trio.lowlevel.checkpoint()
-        slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
+        slot, piece = slot or self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
         if (transfer := self._transfers.get(slot)) and transfer.offer and transfer.offer.blake3 == piece.blake3:
             transfer.abort()
         _log.info("snapshot_fetched", slot=slot)

@@ -18,11 +18,13 @@ daemons enforce the other half of the protocol with their `seen` revisions.
   whose count falls to 0 keeps its row and gets a ZERO row, which sorts by the revision of that moment. `mark_garbage`
   with horizon z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
 * While a full backup runs, `mark_garbage` skips the chunks whose count has fallen to 0 since the backup started.
+  It also skips the chunks that a standby may still have to fetch.
 * A single command moves references from the row of one scheme to the row of another, together with the holders
   (`move_chunk_references`). So each disk that the new row gains was a holder before, and has received no request to
   delete the chunk.
 * A disk has one file for a chunk id under all schemes. So a chunk must not be deleted from a disk that is a holder in
-  the row of another scheme, unless that row is garbage too.
+  the row of another scheme, unless that row is garbage too. If a referenced row lists no registered disk, as after the
+  promotion of a standby, no disk deletes the chunk. A replica scan then adds the files to that row.
 * Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
   steward fails to delete a chunk, the next `mark_garbage` reports the chunk again.
 * `DropSurplusReplicas` removes a holder only while the disks that keep the chunk are holders themselves. The removed
@@ -61,6 +63,7 @@ from metaraft.protocol.commands.chunks import (
 from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme, parse_scheme
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageDropped, GarbageMarked, Result, refused
+from metaraft.protocol.standbys import STANDBY_LEVEL
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import schemes_with_chunk_rows
 from metaraft.rows.schema import (
@@ -73,6 +76,7 @@ from metaraft.rows.schema import (
     stripe_key,
     unreferenced_chunk_key,
 )
+from metaraft.rows.standbys import standby_holds
 from metaraft.state.backups import oldest_full_backup_revision
 from metaraft.state.counters import Counters
 from metaraft.state.references import (
@@ -243,9 +247,9 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
     limit = min(max(command.limit, 1), ROWS_MAX)
     begin = space_key(space, Kind.ZERO)
     start = begin + command.after + b"\x00" if command.after else begin
-    stop = unreferenced_chunk_key(
-        space, min(max(command.horizon, 0), oldest_full_backup_revision(counters, space)), b"", b""
-    )
+    holds = [] if command.ignores_standbys else standby_holds(counters.rows, counters.state.state_time_ms)
+    before = min(command.horizon, oldest_full_backup_revision(counters, space), *(one.revision for one in holds))
+    stop = unreferenced_chunk_key(space, max(before, 0), b"", b"")
     found = [key for key, _ in islice(counters.rows.scan(start, stop), limit + 1)]
     more = len(found) > limit
     del found[limit:]
@@ -282,6 +286,10 @@ def _mark_chunk_as_garbage(
         counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
     others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}
+    if counters.state.level >= STANDBY_LEVEL and any(
+        other and other.count and not filter_registered_disks(counters, other.holders) for other in others
+    ):
+        in_use.update(chunk.holders)
     holders = tuple(disk for disk in filter_registered_disks(counters, chunk.holders) if disk not in in_use)
     if not holders:
         _delete_chunk_rows(counters, space, scheme, chunk_id, chunk)

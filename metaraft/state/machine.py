@@ -67,6 +67,7 @@ from metaraft.state import (
     rewrites,
     scans,
     sign_outs,
+    standbys,
     targets,
     trash,
     uploads,
@@ -142,6 +143,8 @@ def _raise_feature_level(counters: Counters, space: int, command: commands.stewa
         return refused(
             "UnknownLevel", f"level {command.level} was asked for; the cluster is at {level}, the next is +1"
         )
+    if outdated := standbys.outdated_standby_error(counters, command.level):
+        return outdated
     if command.level > LEVEL:
         raise UnknownMeaning(f"the cluster was raised to level {command.level}; this program knows up to {LEVEL}")
     if command.level > level:
@@ -251,6 +254,12 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.backups.SetBackupSchedule: backups.set_backup_schedule,
     commands.backups.RecordBackupCleanupError: backups.record_backup_cleanup_error,
     commands.backups.ForgetBackup: backups.forget_last_good_backup,
+    commands.standbys.AddStandby: standbys.add_standby,
+    commands.standbys.EnrollStandby: standbys.enroll_standby,
+    commands.standbys.LimitStandby: standbys.limit_standby,
+    commands.standbys.RemoveStandby: standbys.remove_standby,
+    commands.standbys.ReportStandby: standbys.record_standby_report,
+    commands.standbys.FenceCluster: standbys.fence_cluster,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
     commands.edges.ReportEdge: edges.record_edge_report,
@@ -342,7 +351,12 @@ def apply_as_dry_run(rows: Rows, space: int, command: commands.AnyCommand) -> Re
 
 
 _PERIODIC_COMMANDS = frozenset(
-    {commands.steward.RenewShare, commands.chunks.ReleaseChunkReferences, commands.chunks.MarkGarbage}
+    {
+        commands.steward.RenewShare,
+        commands.chunks.ReleaseChunkReferences,
+        commands.chunks.MarkGarbage,
+        commands.standbys.ReportStandby,
+    }
 )
 
 
@@ -357,6 +371,8 @@ def _counts_as_cluster_activity(counters: Counters, command: object, result: Res
             return result.references > 0
         case GarbageMarked():
             return bool(result.chunks)
+    if isinstance(command, commands.standbys.ReportStandby):
+        return False
     return not (isinstance(command, commands.steward.RenewShare) and command.is_working) or counters.has_woken_stewards
 
 
@@ -486,6 +502,8 @@ class Machine:
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
+        if state.fenced_by and not standbys.is_allowed_while_fenced(command):
+            return Failed("unavailable", "NotPrimary", "this site is not the primary, so it accepts no changes"), False
         # Only a safeguard: a leader that knows which feature level the command needs refuses such a command before it
         # enters the log.
         if not self._has_checked_versions and (needed := required_feature_level(command)) > envelope.version:

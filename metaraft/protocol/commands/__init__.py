@@ -35,6 +35,7 @@ from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.commands.replication import ReplicationCommand
 from metaraft.protocol.commands.rewrites import RewriteCommand
 from metaraft.protocol.commands.sign_outs import SignOut
+from metaraft.protocol.commands.standbys import StandbyCommand
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.targets import TargetCommand
 from metaraft.protocol.commands.transactions import TransactionCommand
@@ -52,6 +53,7 @@ type AnyCommand = (
     | StewardCommand
     | AccessCommand
     | EdgeCommand
+    | StandbyCommand
     | BackupCommand
     | FeedCommand
     | LifecycleCommand

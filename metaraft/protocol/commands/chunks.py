@@ -152,8 +152,10 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     after: bytes = b""
     epoch: int = 0
     kept: bytes = b""
+    ignores_standbys: bool = False
+    """Whether to mark chunks that a standby has not fetched yet, because a disk is nearly full."""
 
-    added: ClassVar = {"kept": 7}
+    added: ClassVar = {"kept": 7, "ignores_standbys": 7}
     level_min, heavy, grows = 1, True, False
     changed_keys = ()
 

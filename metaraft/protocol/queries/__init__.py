@@ -27,6 +27,7 @@ from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationR
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
+from metaraft.protocol.queries.standbys import ListStandbys, StandbysFound
 from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
@@ -39,6 +40,7 @@ type AnyQuery = (
     | DiffBucket
     | FillPage
     | EdgeQuery
+    | ListStandbys
     | ListBackups
     | FeedQuery
     | UploadQuery
@@ -65,6 +67,7 @@ type QueryResult = (
     | ObjectResult
     | DiffFound
     | EdgeResult
+    | StandbysFound
     | BackupsFound
     | FeedResult
     | UploadResult

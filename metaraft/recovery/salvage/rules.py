@@ -47,6 +47,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.MEMBERSHIP: _COUNTED,
     Kind.TRUST: _COUNTED,  # the recovered cluster gets new node keys
     Kind.PAUSE: _COUNTED,
+    Kind.STANDBY: _COUNTED,  # a recovered cluster has a new log, which no standby follows
     Kind.UNDER_REPLICATED: _COUNTED,
     Kind.REPAIR: _COUNTED,
     Kind.SLICE_SCAN: _COUNTED,

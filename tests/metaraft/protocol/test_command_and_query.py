@@ -32,6 +32,12 @@ AbortUpload               1  light  never      none
 AddEdge                   3  light  never      all
 RemoveEdge                3  light  never      all
 ReportEdge                3  light  never      none
+AddStandby                7  light  always     all
+EnrollStandby             7  light  never      all
+LimitStandby              7  light  never      all
+RemoveStandby             7  light  never      all
+ReportStandby             7  light  never      none
+FenceCluster              7  light  never      all
 SetCompression            4  light  never      all
 SetCaching                3  light  never      all
 ResumeCluster             1  light  never      all

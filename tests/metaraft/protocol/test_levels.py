@@ -350,11 +350,27 @@ FIELDS_OF_6 = {
 
 FIELDS_OF_7 = {
     "Retention": ["running_until_ms", "dated_ms"],
-    "MarkGarbage": ["kept"],
+    "MarkGarbage": ["kept", "ignores_standbys"],
     "SetScheme": ["restarts"],
     "RepairScan": ["outages"],
     "RepairProgress": ["tolerated"],
     "ScanTally": ["tolerant"],
+    "AddStandby": ["name", "digest", "bytes_per_s"],
+    "EnrollStandby": ["name", "token_digest", "digest", "recipient"],
+    "LimitStandby": ["name", "bytes_per_s"],
+    "RemoveStandby": ["name", "unfences"],
+    "ReportStandby": ["name", "report"],
+    "StandbyReport": [
+        "index",
+        "revision",
+        "complete_ms",
+        "behind_bytes",
+        "is_copying",
+        "missing_chunks",
+        "problem",
+        "level",
+    ],
+    "FenceCluster": ["name"],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}

@@ -1,0 +1,69 @@
+"""`standby.secret`, which marks a server as a standby, and has its credential for the primary. All functions block."""
+
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.errors import UNDECODABLE, Refused
+from cluster.host_files import STANDBY_FILE
+
+REUSED_FOLDER = ".becoming-standby"
+"""The subfolder that has a folder's old disk while the server becomes a standby (`api.host.standby.folders`)."""
+
+type StandbyStage = Literal["following", "promoting", "promoted", "done"]
+"""`promoting` means that the next start turns the standby into the primary. A server that is `promoted` still has to
+fence the old primary."""
+
+
+class StandbyRecord(msgspec.Struct, frozen=True):
+    """The `token` with which the standby was created, its own `secret`, and the id of the `primary` cluster."""
+
+    token: str
+    secret: str
+    primary: str
+    stage: StandbyStage = "following"
+
+    @property
+    def is_standby(self) -> bool:
+        return self.stage in ("following", "promoting")
+
+    def __repr__(self) -> str:
+        return f"StandbyRecord(stage={self.stage!r})"
+
+
+def decode_standby_record(content: bytes | None) -> StandbyRecord | None:
+    """Parse the file's content, which is None if there is no file. Raises Refused (BadConfig) if it is invalid."""
+    try:
+        return None if content is None else msgspec.json.decode(content, type=StandbyRecord)
+    except UNDECODABLE:
+        raise Refused("BadConfig", f"{STANDBY_FILE} is damaged; delete it to get the last valid one back") from None
+
+
+def read_standby_record(folder: str | Path) -> StandbyRecord | None:
+    """Return the record in a cluster folder, or None if the cluster has never been a standby."""
+    try:
+        return decode_standby_record(Path(folder, STANDBY_FILE).read_bytes())
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def write_standby_record(folder: str | Path, record: StandbyRecord) -> None:
+    write_file(Path(folder, STANDBY_FILE), msgspec.json.encode(record), 0o600)
+
+
+def is_standby(folder: str | Path) -> bool:
+    return (record := read_standby_record(folder)) is not None and record.is_standby
+
+
+def refuse_on_standby(folder: str | Path, advice: str) -> None:
+    """Check that the cluster in a folder is not a standby. Raises Refused (NotPrimary) with the `advice` otherwise."""
+    if is_standby(folder):
+        raise Refused("NotPrimary", f"this server is a standby; {advice}")
+
+
+def replica_folder(config: Config) -> Path:
+    """Return the folder with a standby's copy of the primary's metadata. It is on the drive of the only member."""
+    return config.path(config.member[0].directory) / "standby"
