@@ -74,6 +74,8 @@ nav:
           - snapshots.md
           - lock.md
           - encryption.md
+          - disaster-recovery.md
+          - standby.md
           - replication.md
       - Work with objects:
           - inventory.md
@@ -129,6 +131,7 @@ nav:
       - internals/raft-snapshots.md
       - internals/corruption.md
       - internals/mirrors.md
+      - internals/standby.md
       - internals/bucket-snapshots.md
       - internals/version-ids.md
       - internals/minio-format.md

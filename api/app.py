@@ -54,7 +54,7 @@ from api.operator.console.sessions import Sessions
 from api.operator.console.traffic import TrafficSampler, traffic_blueprint
 from api.operator.console.zips.downloads import ZipDownloads
 from api.operator.declarations.routes import declarations_blueprint
-from api.operator.edges import edges_blueprint
+from api.operator.edges import create_token, edges_blueprint
 from api.operator.health import HealthChecker, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
 from api.operator.kms import kms_blueprint
@@ -67,6 +67,9 @@ from api.operator.minio.admin.request import AdminComponents
 from api.operator.process import ApiProcessState
 from api.operator.quotas import quotas_blueprint
 from api.operator.settings import settings_blueprint
+from api.operator.standby import protocol as standby_protocol
+from api.operator.standby.gate import PrimaryGate
+from api.operator.standby.routes import standbys_blueprint
 from api.operator.status.handler import StatusReader, status_blueprint
 from api.operator.status.host_checks import StatusHealthChecks
 from api.operator.status.logs import logs_blueprint
@@ -113,6 +116,7 @@ from cluster.memory import memory_budget
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 
@@ -154,6 +158,7 @@ class ObjectPortComponents(DataPath):
     router: Router
     edges: EdgeRegistry
     edge_gate: EdgeRequestMiddleware
+    primary_gate: PrimaryGate
     s3: S3Service
     access: BucketAccess
     key_updates: KeyReloader
@@ -278,13 +283,25 @@ def _add_object_port(
         AdminComponents(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
         data.buffers,
     )
-    visits = ShareLinkHandler(links, s3.dialect, config.s3.domains)
-    router = Router(rest, s3.dialect, iam, admin, website, visits, config.s3.domains)
+    router = Router(
+        rest, s3.dialect, iam, admin, website, ShareLinkHandler(links, s3.dialect, config.s3.domains), config.s3.domains
+    )
     browsers = BrowserMiddleware(router, config.s3, process.ports, operations.buckets)
     edges = EdgeRegistry(meta, deadline_s)
     edge_calls = EdgeReportAndEvictionHandlers(edges, config.cluster_id, data.nodes.space)
 
+    space, gate = data.nodes.space, PrimaryGate(MetaCalls(meta, config.timings), data.nodes.space)
+    standby_handler = cache(partial(_standby_handler, config, data))
+
+    async def route_if_primary(request: Request) -> Response:
+        await gate.admit(request)
+        return await route(request)
+
     def route(request: Request) -> Awaitable[Response]:
+        if request.path == standby_protocol.PATH and standby_protocol.CREDENTIAL in request.headers:
+            return standby_handler()(request)
+        if space.why_not_primary or not gate.has_started:
+            return route_if_primary(request)
         if request.claimed and not request.edge and not is_public_address(request.client):
             data.nodes.workers.unknown_proxy = request.client, trio.current_time()
         if request.method in ("GET", "HEAD"):
@@ -340,6 +357,7 @@ def _add_object_port(
         router=router,
         edges=edges,
         edge_gate=edge_gate,
+        primary_gate=gate,
         s3=s3,
         access=access,
         key_updates=key_updates,
@@ -367,10 +385,14 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
     links = PresignedLinks(
         config.s3.public_url, parts.process.ports, Regions(config.s3.region).region_of(None), config.cluster_id
     )
+    new_token = partial(
+        create_token,
+        lambda: public_listener(config, name, parts.process.ports["object"], parts.process.object_address),
+        status.read,
+    )
     blueprints = [
-        edges_blueprint(
-            meta, config, lambda: public_listener(config, name, parts.process.ports["object"]), status.read
-        ),
+        edges_blueprint(meta, config, new_token),
+        standbys_blueprint(meta, config, parts.process, new_token),
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
@@ -430,6 +452,12 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         events=events,
         traffic=traffic,
     )
+
+
+def _standby_handler(config: Config, data: DataPath) -> Handler:
+    from api.operator.standby.primary import StandbyCalls  # imported late to save memory without a standby
+
+    return StandbyCalls(config, data.meta, data.nodes).handle
 
 
 def _metadata_deadline_s(config: Config) -> float:

@@ -45,6 +45,7 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import run_idle_tracker
 from cluster.local.first_layout import was_created_by_server_command
+from cluster.local.standby import read_standby_record
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
 from cluster.ports import refuse_insecure_listen
@@ -161,7 +162,7 @@ async def run_api(
         code = RoleExit.AGAIN
         begin_shutdown(stopping, config.timings.shutdown_s)
 
-    apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
+    apps.process.record_open_ports(ports.object.getsockname(), ports.operator.getsockname())
     # Read the listening addresses now, because a shutdown during startup closes the ports.
     scheme = "http" if tls is None else "https"
     object_url, operator_url = (f"{scheme}://{socket_address_of(port)}" for port in (ports.object, ports.operator))
@@ -218,6 +219,10 @@ async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, c
         from api.operator.alerts.announcer import send_alerts
 
         services.start_soon(send_alerts, config, apps.nodes, apps.status.read, apps.process.bucket_made)
+    if (record := read_standby_record(config.base)) and record.stage != "done":
+        from api.operator.standby.promotion import run_standby  # imported late to save memory on other servers
+
+        services.start_soon(run_standby, config, apps.meta, apps.nodes, apps.process)
     services.start_soon(apps.adapt_request_limit)
     services.start_soon(_close_unused_ports)
 
@@ -264,13 +269,16 @@ async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Con
 
 async def _create_default_bucket(apps: ApiComponents, config: Config) -> float:
     """Create the bucket `default` if it does not exist. Return infinity, so that the worker does not run again."""
+    await apps.primary_gate.wait_for_standbys()
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
     # A cluster started with `trilith server` has no bucket at first, like MinIO.
-    if found is None and not (was_created_by_server_command(config) or apps.nodes.is_extra):
+    if found is None and not (
+        was_created_by_server_command(config) or apps.nodes.is_extra or apps.nodes.space.why_not_primary
+    ):
         # The default bucket uses replicas, because the disks available for erasure coding are not known yet.
         with suppress_refused("BucketAlreadyExists"):
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))

@@ -61,7 +61,7 @@ is not named here belongs to the layer of its parent, and may import its sibling
 
 PYSYNCOBJ = ("metaraft.raft", "chaos.sim")
 
-ON_A_HOST = (COMMAND_LINE, "api.host", "api.testing")
+ON_A_HOST = (COMMAND_LINE, "api.host", "api.operator.standby", "api.testing")
 """These work on the folders of members and disks, and so may import all of `metaraft` and `chunkd`."""
 
 USING_CLICK = (COMMAND_LINE, "api.client", "chaos")

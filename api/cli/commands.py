@@ -68,6 +68,14 @@ _EDGE = {
     "purge": ".edge.contents:purge",
     "warm": ".edge.contents:warm",
 }
+_STANDBY = {
+    "list": ".standby:show",
+    "add": ".standby:add",
+    "set": ".standby:change",
+    "remove": ".standby:remove",
+    "drill": ".standby:drill",
+    "promote": ".standby:promote",
+}
 _BACKUP = {
     "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
@@ -112,6 +120,10 @@ _EDGE_HELP = """Run caches on other hosts, close to the clients.
 
 `trilith edge add NAME`, on a host of the cluster, prints a token. With that token, `trilith edge run FOLDER` runs
 the cache at the other site."""
+_STANDBY_HELP = """Keep a second site that can replace this one.
+
+`trilith standby add NAME` prints a token. With that token, `trilith server FOLDER --standby TOKEN` follows this
+cluster."""
 _BACKUP_HELP = """Back up a cluster, and restore it.
 
 \b
@@ -180,6 +192,7 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
         "join": LazyCommand(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
         "autojoin": LazyCommand(".hosts.join:autojoin", "Run a host that forms a cluster with others automatically."),
         "disk": _command_group(_DISK_HELP, _DISK | {"layout": ".disks.layout:layout"}),
+        "standby": _command_group(_STANDBY_HELP, _STANDBY),
         "edge": _command_group(_EDGE_HELP, _EDGE),
         "class": LazyCommand(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
     },

@@ -31,6 +31,7 @@ from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, No
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import AddressChange, is_reachable_by_other_hosts, pending_address_change
 from cluster.local.log_pipe import LogPipe
+from cluster.local.standby import is_standby
 from cluster.local.stderr_echo import BackgroundWriter
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
@@ -319,6 +320,10 @@ def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, con
     notify(f"STATUS={' '.join(readiness.describe_not_ready_reasons(found).split()) if found else ''}")
     if found is not None:
         print_message(readiness.describe_not_ready_reasons(found))
+    elif is_standby(config.base):
+        status = f"{_shortest_path_form(trilith_executable())} status --dir {shlex.quote(config.home)}"
+        print_message(f"This server is a standby, and serves no clients. To see its lag, run: {status}")
+        return
     elif config.api:
         objects, operator = (
             display_object_url(config, endpoints.object),

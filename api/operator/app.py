@@ -39,6 +39,8 @@ ROUTE_PREFIXES: RoutePrefixes = {
     b"metrics": (b"/metrics",),
     b"notifications": (b"/notifications/",),
     b"openapi.json": (b"/openapi.json",),
+    b"promotion": (b"/promotion",),
+    b"standbys": (b"/standbys",),
     b"status": (b"/status",),
     b"targets": (b"/targets",),
     b"trace": (b"/trace",),

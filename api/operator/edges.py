@@ -29,10 +29,7 @@ from metaraft.protocol.commands.edges import AddEdge, RemoveEdge
 
 
 def edges_blueprint(
-    meta: Metadata,
-    config: Config,
-    listener: Callable[[], ObjectPortListener],
-    status: Callable[[], Awaitable[StatusFacts]],
+    meta: Metadata, config: Config, new_token: Callable[[str, tuple[str, ...]], Awaitable[EdgeToken]]
 ) -> Blueprint:
     """Return the routes that list, register and remove edge caches."""
     blueprint = Blueprint("edges", __name__)
@@ -50,7 +47,7 @@ def edges_blueprint(
         """Register an edge, and return its token."""
         call, body = begin_request("admin:AddEdge"), await read_body(NewEdge, config.limits)
         call.notes.resource = f"/edges/{body.name}"
-        token = await new_token(body)
+        token = await new_token(body.name, body.origins)
         # This commit has no idempotency key: a retried request generates a different secret for the edge cache, so it
         # must not receive the result of the first attempt.
         await commit(meta, AddEdge(token.name, hash_secret(token.secret)), call)
@@ -64,19 +61,26 @@ def edges_blueprint(
         await commit(meta, RemoveEdge(name), call, call.idempotency_key("RemoveEdge", "", "", name))
         return "", 204
 
-    async def new_token(body: NewEdge) -> EdgeToken:
-        if len(body.origins) > ORIGINS_MAX:
-            raise Refused(
-                "InvalidArgument",
-                f"an edge can have at most {ORIGINS_MAX} origins, but {len(body.origins)} were specified",
-            )
-        own = await trio.to_thread.run_sync(listener)
-        origins, is_fixed = tuple(map(validate_origin_url, body.origins)), True
-        if not origins:
-            facts = await status()
-            hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
-            origins, is_fixed = await trio.to_thread.run_sync(origin_urls_for_token, own, hosts)
-        certificates = await trio.to_thread.run_sync(certificate_for_edge_to_trust, own.ca_certificate or own.chain)
-        return EdgeToken(body.name, new_edge_secret(), origins, certificates, is_fixed)
-
     return blueprint
+
+
+async def create_token(
+    listener: Callable[[], ObjectPortListener],
+    status: Callable[[], Awaitable[StatusFacts]],
+    name: str,
+    urls: tuple[str, ...],
+) -> EdgeToken:
+    """Return a token with a new secret, for an edge or a standby. Without `urls`, it has the cluster's addresses."""
+    if len(urls) > ORIGINS_MAX:
+        raise Refused(
+            "InvalidArgument",
+            f"a token can have at most {ORIGINS_MAX} origins, but {len(urls)} were specified",
+        )
+    own = await trio.to_thread.run_sync(listener)
+    origins, is_fixed = tuple(map(validate_origin_url, urls)), True
+    if not origins:
+        facts = await status()
+        hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
+        origins, is_fixed = await trio.to_thread.run_sync(origin_urls_for_token, own, hosts)
+    certificates = await trio.to_thread.run_sync(certificate_for_edge_to_trust, own.ca_certificate or own.chain)
+    return EdgeToken(name, new_edge_secret(), origins, certificates, is_fixed)

@@ -14,6 +14,8 @@ All checks except `live` and `maintenance` also need the port for other machines
 failed check returns 503, with the reason in a header. Checks are not counted as requests, and the limit on concurrent
 requests does not apply to them, so a busy process still passes them.
 
+A standby and a replaced primary fail `ready` and `cluster`, so that a load balancer sends them no clients.
+
 The CA certificate for clients (`cluster.local.public`) and the port numbers (`api.runtime.http.ports`) are served in
 the same way.
 """
@@ -150,6 +152,8 @@ class HealthChecker:
         found = await self._read_disks_cached()
         if isinstance(found, str):
             return found
+        if reason := self._nodes.space.why_not_primary:
+            return reason
         if check == "read":
             return None if self._nodes.up() else "this process cannot reach any disk"
         return await self._why_writes_fail(found)

@@ -3,13 +3,22 @@
 import os
 import time
 from collections.abc import Callable
+from typing import Protocol
 
 import trio
 
-from api.operator.schema import ApiFacts
+from api.operator.schema import ApiFacts, Promotion, StandbyFacts
 from api.runtime.http.ports import PortName
 from cluster.config import ApiConfig
 from cluster.ports import parse_listen_address
+
+
+class Standby(Protocol):
+    """The standby that runs in this process. `api.operator.standby.promotion` implements it."""
+
+    def facts(self) -> StandbyFacts: ...
+
+    async def promote(self, *, force: bool, plan: bool) -> Promotion: ...
 
 
 class ApiProcessState:
@@ -22,12 +31,21 @@ class ApiProcessState:
             "operator": parse_listen_address(node.operator_listen)[1],
         }
         """The port numbers of this process. Until the ports are open, these are the configured numbers."""
+        self.object_address = ""
+        """The address to which the object port is bound, once it is open."""
         self.since = time.monotonic()
         self._in_flight = in_flight
         self._connections = connections
         self.bucket_made = trio.Event()
+        self.standby: Standby | None = None
+        self.unfenced: tuple[str, str] | None = None
+        """On a promoted standby: its name and the URL of the old primary, until that primary is fenced."""
         self.extras: list[tuple[int, int]] = []
         """The number of requests in progress and of connections in each extra API process (`api.operator.extras`)."""
+
+    def record_open_ports(self, objects: tuple[str, int], operator: tuple[str, int]) -> None:
+        self.ports |= {"object": objects[1], "operator": operator[1]}
+        self.object_address = objects[0]
 
     def facts(self) -> ApiFacts:
         """Return the status of this API process, including the load of its extra processes."""

@@ -4,7 +4,7 @@ The command must start quickly, so this module imports nothing slower than msgsp
 send has a default. Fields are sent in the order in which they are declared.
 """
 
-from typing import Any, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
 import msgspec
 
@@ -555,6 +555,79 @@ class GrowthFacts(msgspec.Struct):
     buckets: dict[str, int]
 
 
+class StandbyFacts(msgspec.Struct):
+    """A standby.
+
+    * `state` is `current`, `behind`, `copying`, `incomplete`, `failing`, `silent`, `connecting` or `new`.
+    * The standby has all changes up to `complete_until`, which was `lag_s` ago. Both are null during its first copy.
+    * `lag_bytes` is what it knows it has yet to fetch. A `bytes_per_s` of 0 means no limit.
+    * Only the standby itself reports its `primary`, and the `received_bytes` since its start.
+    """
+
+    name: str
+    state: str
+    bytes_per_s: int
+    lag_s: float | None = None
+    lag_bytes: int | None = None
+    complete_until: str | None = None
+    missing_chunks: int = 0
+    problem: str = ""
+    primary: str = ""
+    received_bytes: int | None = None
+
+
+class StandbyList(msgspec.Struct):
+    """The response to `GET /standbys`."""
+
+    standbys: list[StandbyFacts]
+
+
+class StandbyLimit(msgspec.Struct, forbid_unknown_fields=True):
+    """The bytes per second that a standby may fetch, or 0 for no limit."""
+
+    bytes_per_s: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+
+
+class NewStandby(msgspec.Struct, forbid_unknown_fields=True):
+    """A standby to register. It reaches the object port at `urls`, by default at the cluster's own addresses."""
+
+    name: str
+    urls: tuple[str, ...] = ()
+    bytes_per_s: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)] = 0
+
+
+class StandbyAdded(msgspec.Struct):
+    """A registered standby, with its single-use token."""
+
+    name: str
+    token: str
+    urls: tuple[str, ...]
+
+
+class PromotionRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """`force` accepts the loss of changes that have not arrived. `plan` only describes the standby's state."""
+
+    force: bool = False
+    plan: bool = False
+
+
+class Promotion(msgspec.Struct):
+    """The state of a promotion.
+
+    `is_lossless` means that the old primary is fenced, and that the standby has applied all its changes. `unapplied`
+    counts the changes that the standby has received but not applied. `damage` says why content may be missing.
+    """
+
+    is_done: bool
+    complete_until: str
+    behind_bytes: int
+    unapplied: int
+    unapplied_names: list[str]
+    damage: str
+    problem: str
+    is_lossless: bool = False
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -574,6 +647,7 @@ class StatusFacts(msgspec.Struct):
     * `notes` contain information for administrators that does not affect the state.
     * `clock_unconfirmed_s` is `Clock.unconfirmed_wall_offset_ms` in seconds.
     * `backups` is None below feature level 4.
+    * `role` is `primary`, `standby`, or `replaced` after the promotion of a standby.
     * `paused` is true for a restored cluster until it is resumed.
     * `at_risk` is true if one more failure can lose objects. `needs_failed_disks` is true if some objects cannot be
       read without a disk that is down, has failed or is read-only. In both fields, None means not known yet.
@@ -625,6 +699,8 @@ class StatusFacts(msgspec.Struct):
     growth: GrowthFacts | None = None
     at_risk: bool | None = None
     needs_failed_disks: bool | None = None
+    role: str = "primary"
+    standbys: list[StandbyFacts] | None = None
 
     @property
     def own_host(self) -> HostFacts | None:

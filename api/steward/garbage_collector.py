@@ -63,10 +63,13 @@ from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.backups import ReportBackup
 from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, mark_garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
+from metaraft.protocol.queries.standbys import ListStandbys
 from metaraft.protocol.queries.uploads import ListStaleUploads
+from metaraft.protocol.standbys import holding_reports
 
 REFERENCES_PER_COMMAND = 200
 """Number of chunk references that one command removes. It is low because all other commands wait meanwhile: over 100 ms
@@ -100,6 +103,7 @@ class GarbageCollector:
     ) -> None:
         self._chunks_to_keep = chunks_to_keep
         self._kept = b""
+        self._ignores_standbys = False
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._horizon = horizon
@@ -306,7 +310,9 @@ class GarbageCollector:
         )
         # A backup that starts later cannot keep garbage that is older than this garbage collection horizon from being
         # deleted.
-        due = min([horizon, *await self._revisions_retained_by_backups()])
+        due = min(
+            [horizon, *await self._revisions_retained_by_backups(), *await self._revisions_retained_by_standbys(space)]
+        )
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
         self._registered = {disk.disk_id for disk in disks_in_use(space)}
@@ -322,6 +328,14 @@ class GarbageCollector:
 
     async def _count_garbage_backlog(self) -> None:
         await self._backlog.count_due_garbage(sorted(self._registered & self._skipped.cursors.keys()))
+
+    async def _revisions_retained_by_standbys(self, space: SpaceInfo) -> list[int]:
+        """Return for each standby the revision from which it keeps garbage, unless a disk is nearly full."""
+        self._ignores_standbys = space.standbys > 0 and any(node.nearly_full for node in self._nodes.status())
+        if not space.standbys or self._ignores_standbys:
+            return []
+        found = await self._meta.read(ListStandbys())
+        return [one.revision for one in holding_reports(found.standbys, found.state_time_ms)]
 
     async def _revisions_retained_by_backups(self) -> list[int]:
         """Return for each running full backup the revision from which it keeps garbage from being deleted. While a disk
@@ -405,7 +419,9 @@ class GarbageCollector:
     ) -> bytes | None:
         """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the disks'
         deletion queues need more garbage, and return the next page's cursor."""
-        page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch, self._kept))
+        page = await self._meta.commit(
+            MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch, self._kept, self._ignores_standbys)
+        )
         if self._kept:
             self._skipped.record_refused_deletion(cursor)
         disks = queues.add(page, cursor, throttle)

@@ -106,6 +106,11 @@ class StandbyContacts(msgspec.Struct, frozen=True, array_like=True):
     reports: dict[str, tuple[float, StandbyReport]]
 
 
+def holding_reports(standbys: tuple[Standby, ...], state_time_ms: int) -> list[StandbyReport]:
+    """Return the reports of the standbys for which the cluster keeps garbage and log entries."""
+    return [one.report for one in standbys if one.report and state_time_ms < one.reported_ms + HOLD_MS]
+
+
 def hash_standby_secret(secret: str) -> bytes:
     return blake3(secret.encode(), derive_key_context="trilith 2027 standby secret v1").digest()
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.standbys import HOLD_MS, Standby, StandbyReport
+from metaraft.protocol.standbys import Standby, StandbyReport, holding_reports
 from metaraft.rows.lookups import rows_with_prefix
 from metaraft.rows.schema import Kind, Reader, kind_prefix
 
@@ -21,5 +21,4 @@ def all_standbys(rows: Reader) -> tuple[Standby, ...]:
 
 
 def standby_holds(rows: Reader, state_time_ms: int) -> list[StandbyReport]:
-    """Return the reports of the standbys for which the cluster keeps garbage and log entries."""
-    return [one.report for one in all_standbys(rows) if one.report and state_time_ms < one.reported_ms + HOLD_MS]
+    return holding_reports(all_standbys(rows), state_time_ms)

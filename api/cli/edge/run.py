@@ -89,7 +89,8 @@ def run(
     """
     require_linux()
     from api.edge.cache.store import CacheStore
-    from api.edge.server.process import EdgeSettings, origin_tls_context
+    from api.edge.server.process import EdgeSettings
+    from api.protocols.origin.addresses import origin_tls_context
     from api.runtime.server.certificates import ReloadingCertificate
     from api.runtime.server.sockets import bind
     from cluster.local.owner import act_as_cluster_owner

@@ -159,6 +159,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         *nodes,
         *_metadata_verification_lines(facts),
         *_backup_status_lines(facts),
+        *_standby_status_lines(facts),
         *_capacity_and_fault_tolerance_lines(facts),
         *critical_host_warning_lines(facts),
     ):
@@ -240,6 +241,14 @@ def _metadata_verification_lines(facts: StatusFacts) -> Iterator[str]:
             f"metadata: last verified {local_time}"
             if min(times_ms)
             else "metadata: the first verification is in progress"
+        )
+
+
+def _standby_status_lines(facts: StatusFacts) -> Iterator[str]:
+    for one in facts.standbys or ():
+        lag = "" if one.lag_s is None else f", lag {human_seconds(one.lag_s)} and {human_bytes(one.lag_bytes or 0)}"
+        yield escape_for_terminal(
+            f"standby {one.name}{one.primary and ' (this server) of '}{one.primary}: {one.state}{lag}"
         )
 
 

@@ -75,6 +75,17 @@ class ServerCommand(click.Command):
     metavar="FOLDER",
     help="Treat this one of the folders as the only SSD, if the kernel reports the wrong kind of drive.",
 )
+@click.option(
+    "--standby",
+    metavar="TOKEN",
+    envvar="TRILITH_STANDBY",
+    help="Follow the cluster whose `trilith standby add` has printed TOKEN (or TRILITH_STANDBY).",
+)
+@click.option(
+    "--discard-newer",
+    is_flag=True,
+    help="With a new --standby token: continue even if the folders have changes that the primary lacks.",
+)
 @plan_option
 @json_option
 @apply_option

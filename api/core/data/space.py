@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError
+from cluster.local.standby import is_standby
 from cluster.ports import routable_host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
@@ -65,6 +66,9 @@ class SpaceView:
         self._disks_version = 0
         self._read_at = float("-inf")
         self._lock = trio.Lock()
+        self.is_standby = is_standby(config.base)
+        self.why_not_primary = "this server is a standby, which serves no clients" * self.is_standby
+        """The reason why this site must not serve clients, as of the last read, or the empty string."""
 
     async def read(self, *, since: float | None = None, deadline: float | None = None, trace_id: str = "") -> SpaceInfo:
         """Return the metadata revision and the registered disks (`SpaceInfo`) as of `since` (on trio's clock) or later.
@@ -94,6 +98,8 @@ class SpaceView:
             if self._info is not None and 0 < found.disks_version == self._disks_version:
                 info = replace(info, disks=self._info.disks)
             self._info, self._disks_version, self._read_at = info, found.disks_version, began
+            if not self.is_standby:
+                self.why_not_primary = info.fenced_by and "a standby has replaced this site, which serves no clients"
             return info
         finally:
             self._lock.release()
@@ -104,12 +110,13 @@ class SpaceView:
         return 0 if self._info is None else self._info.level
 
     async def is_paused(self) -> bool:
-        """Return whether the cluster is paused and waits for `trilith resume`.
+        """Return whether the cluster waits for `trilith resume`, or is not the primary.
 
         A resumed cluster never pauses again, so the metadata is not read after that. Raises Unavailable if the metadata
         does not respond.
         """
-        return (self._info is None or self._info.paused) and (await self.read()).paused
+        is_restored = (self._info is None or self._info.paused) and (await self.read()).paused
+        return is_restored or bool(self.why_not_primary)
 
     async def wait_until_cluster_resumed(self) -> None:
         """Wait until the cluster is known not to be paused. A cluster that was restored from a backup is paused until

@@ -23,6 +23,7 @@ from api.edge.public.reads import PublicReads
 from api.edge.server.metrics import Metrics, report_counters_to_origin
 from api.edge.upstream.hosts import STALL_TIMEOUT_S, Upstream
 from api.operator.health import CHECKS, PATHS
+from api.protocols.origin.addresses import origin_tls_context
 from api.protocols.origin.token import EdgeToken
 from api.protocols.rest import errors as rest_errors
 from api.protocols.s3.protocol import errors as s3
@@ -35,11 +36,10 @@ from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_log import request_ids
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, socket_address_of
-from cluster.errors import Refused, TrilithError
+from cluster.errors import TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify
 from cluster.log import get_logger
-from cluster.outside_tls import outbound_tls_context
 
 SHUTDOWN_GRACE_S = 6.0
 """How long a stopping edge waits for the requests in progress."""
@@ -90,22 +90,6 @@ async def run_edge(
             services.start_soon(report_counters_to_origin, upstream, forwarder, cache, reads)
             await _serve(settings, Edge(upstream, cache, forwarder, reads), reads.handle, stopping, task_status)
             services.cancel_scope.cancel()
-
-
-def origin_tls_context(token: EdgeToken) -> ssl.SSLContext:
-    """Return the TLS context for connections to the origin, which trusts the token's certificates and the system's CAs.
-
-    Raises Refused (BadEdgeToken) if the token's certificates are invalid.
-    """
-    if not any(url.startswith("https:") for url in token.origins):
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used; avoids the slow loading of the system's CAs
-    context = outbound_tls_context()
-    if token.certificates:
-        try:
-            context.load_verify_locations(cadata=token.certificates)
-        except (ssl.SSLError, TypeError) as error:
-            raise Refused("BadEdgeToken", f"the certificates in the edge token cannot be used: {error}") from error
-    return context
 
 
 async def _serve(

@@ -65,6 +65,7 @@ from cluster.local.server_layout import (
     read_layout,
     settings_for_redundancy,
 )
+from cluster.local.standby import is_standby, refuse_on_standby
 from cluster.local.supervisor import RUN_NAME, request_node_removal, supervisor_pid, wait_until_host_files_saved
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.planner.model import MEMBERS, Redundancy
@@ -121,7 +122,8 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
         target = None
     else:
         target = ensure_target(config, layout.previous_disks)
-        _adjust_member_count(config, staying, target)
+        if not is_standby(config.base):  # a standby gets its other members after its promotion
+            _adjust_member_count(config, staying, target)
         _run_admin_action_quietly(config, partial(_set_weights, {n: one for n, one in target.weights.items() if one}))
         _update_default_scheme(_reload_config(config), target)
     config = _reload_config(config)
@@ -283,6 +285,7 @@ def check_folder_removal(
 
     Raises Refused (CannotDrain, LastCopies) if the other drives cannot do without these folders.
     """
+    refuse_on_standby(config.base, "to give up a drive, start it with a new token and without that folder")
     layout, nodes = read_layout(config), [name for one in folders for name in one.nodes]
     staying = _remaining_folders(config, [*nodes, *layout.leaving])
     if is_reachable_by_other_hosts(config):

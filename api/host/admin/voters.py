@@ -19,6 +19,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import any_node_uses_tcp
 from cluster.local.hosts import is_this_host
 from cluster.local.sections import write_member_sections
+from cluster.local.standby import refuse_on_standby
 from cluster.local.supervisor import RUN_NAME, request_node_removal
 from cluster.ports import routable_host_of
 from metaraft.members.folders import read_folder_incarnation
@@ -65,6 +66,7 @@ def add_member(
     The member's files go into `folder`, by default the cluster folder. Raises Refused (LevelTooLow, SlotTaken,
     TooManyMembers) if the cluster cannot accept this member, and Unavailable if there is no leader.
     """
+    refuse_on_standby(config.base, "add members after its promotion")
     slot = slot_of_added_member(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; the name must have the form meta-NUMBER")

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
-from itertools import chain, product
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -49,11 +49,8 @@ from api.host.backup.stores import BucketStore
 from api.host.backup.streams import map_in_threads, pack_concurrency
 from api.host.backup.verify import report_backup_damage
 from api.operator.admin.action import Admin
+from api.operator.admin.chunk_files import read_chunk_from_any_disk
 from api.steward.backups import host_name
-from api.steward.repair.decoding import read_stripe
-from api.steward.repair.located import LocatedChunk
-from api.steward.repair.rebuild import read_chunk
-from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
@@ -398,7 +395,7 @@ def _upload_chunks(
 
     def send_pack(pack: PackToRead) -> list[tuple[ListedChunk, bool]]:
         with reading[pack.disk_id] if pack.disk_id else nullcontext():
-            found = cluster.map(partial(_read_chunk_from_any_disk, cluster.admin), pack.chunks, pack.concurrency)
+            found = cluster.map(partial(read_chunk_from_any_disk, cluster.admin), pack.chunks, pack.concurrency)
         contents = [*zip((one[0] for one in pack.chunks), found, strict=True)]
         catalog.write_pack((chunk.chunk_id, data) for chunk, data in contents if data)
         return [(chunk, bool(data)) for chunk, data in contents]
@@ -426,27 +423,6 @@ async def _wait_for_disks(admin: Admin) -> None:
         for state in admin.nodes.status():
             if node := admin.nodes.node(state.disk_id):
                 await node.wait_connected()
-
-
-async def _read_chunk_from_any_disk(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
-    """Read a chunk from the disks that the saved metadata lists for it, or else from any disk. Returns None on failure.
-
-    A repair may have moved the chunk since the metadata was saved.
-    """
-    nodes, timings = admin.nodes, admin.config.timings
-    disks, silent = {node.disk_id: node for node in nodes.responding_daemons()}, set[bytes]()
-    for everywhere, chunk in product((False, True), schemes):
-        if chunk.fragments:
-            data = await read_stripe(LocatedChunk.of(chunk, {}), disks, timings, silent, everywhere=everywhere)
-            if data and (await trio.to_thread.run_sync(compute_id_and_hashes, data))[0] == chunk.chunk_id:
-                return data
-        else:
-            sources = nodes.candidate_daemons_for_read(
-                (disks.keys() if everywhere else disks.keys() & chunk.holders) - silent
-            )
-            if data := await read_chunk(chunk, sources, timings, silent.add):
-                return data
-    return None
 
 
 class _RetentionRecord(msgspec.Struct):

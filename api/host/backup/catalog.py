@@ -20,6 +20,7 @@ from api.host.backup import blobs
 from api.host.backup.destination import Destination
 from api.host.backup.stores import FolderStore
 from api.host.backup.streams import map_in_threads, pack_concurrency
+from api.operator.admin.chunk_files import ChunkContent
 from chunkd.protocol.chunk_format import ID_BYTES, compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
@@ -56,14 +57,6 @@ class IndexEntry(NamedTuple):
     @property
     def end(self) -> int:
         return self.offset + self.size + blobs.OVERHEAD_BYTES
-
-
-class ChunkContent(NamedTuple):
-    """A verified chunk with its hash list."""
-
-    chunk_id: bytes
-    hashes: bytes
-    data: bytes
 
 
 class ChunkSelection(NamedTuple):

@@ -9,7 +9,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import batched, chain, cycle
+from itertools import batched, chain
 from pathlib import Path
 
 import msgspec
@@ -17,25 +17,20 @@ import trio
 
 from api.client.progress import ProgressMeter
 from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, find_chunks_by_id
-from api.core.data.coding.fragments import Fragment, StripeLayout, encode
-from api.core.data.coding.placement import plan_fragment_puts
 from api.core.data.locations import find_replicas
-from api.host.backup.catalog import ChunkCatalog, ChunkContent
+from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
 from api.host.backup.opening import open_destination, scratch_parent_folder
 from api.host.backup.streams import map_in_threads
 from api.operator.admin.action import Admin
+from api.operator.admin.chunk_files import ChunkContent, encode_chunk_files, store_chunk_files
 from api.steward.repair.located import LocatedChunk
-from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
-from cluster.errors import TrilithError, Unavailable
 from cluster.sorted_records import SortedRecords
-from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo
+from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
-from metaraft.protocol.zones import Zones
 
 
 class RestoredChunks(msgspec.Struct):
@@ -118,62 +113,3 @@ def store_restored_chunks(cluster: BlockingClusterConnection, saved: list[ChunkC
             stored = cluster.map(partial(store_chunk_files, admin, cluster.call(admin.read_space), scheme), chunks)
             cluster.call(admin.meta.commit, AddHolders(scheme, tuple(chain.from_iterable(stored))))
     return [len(content.data) for content in contents.values()]
-
-
-def encode_chunk_files(scheme: Scheme, content: ChunkContent) -> list[Fragment]:
-    """Return the files to store for a chunk: its fragments if `scheme` is an erasure coding, or else the chunk
-    itself."""
-    data = memoryview(content.data)
-    if not isinstance(scheme, ErasureCoded):
-        return [Fragment(content.chunk_id, content.hashes, data, b"")]
-    return encode(
-        scheme, data, content.hashes, memoryview(bytearray(scheme.m * StripeLayout(scheme, len(data)).slice_bytes))
-    )
-
-
-async def store_chunk_files(
-    admin: Admin, space: SpaceInfo, scheme: Scheme, chunk: tuple[bytes, list[Fragment]]
-) -> list[StoredChunk]:
-    """Store the replicas or fragments of a chunk. If a disk fails, the next disk is tried.
-
-    Raises Unavailable (TooFewDisks) if no disk accepts one of the files.
-    """
-    chunk_id, files = chunk
-    usable = {node.disk_id: node for node in admin.nodes.candidate_daemons_for_write(chunk_id, space, scheme.pool)}
-    holders: list[list[bytes]] = [[] for _ in files]
-    reason = "no disk is up"
-
-    async def put(index: int, node: ChunkClient) -> None:
-        nonlocal reason
-        name, hashes, blocks, tail = files[index]
-        deadline = trio.current_time() + admin.config.timings.request_deadline_s
-        try:
-            await node.put(name, hashes, blocks, tail=tail, seen=space.revision, deadline=deadline, cached=False)
-        except TrilithError as error:
-            admin.nodes.back_off_from_daemon(node)
-            usable.pop(node.disk_id, None)
-            reason = f"{node.name}: {error.code}: {error.message}"
-        else:
-            holders[index].append(node.disk_id)
-
-    while puts := _pending_chunk_file_writes(admin.nodes.write_targets(space).zones, scheme, holders, [*usable]):
-        async with trio.open_nursery() as nursery:
-            for index, disk_id in puts:
-                nursery.start_soon(put, index, usable[disk_id])
-    if not all(holders):
-        raise Unavailable(
-            "TooFewDisks",
-            f"no disk can store a restored chunk ({reason}); add a disk or a host, and run the command again",
-        )
-    acks = (tuple(Ack(disk_id, space.revision) for disk_id in disks) for disks in holders)
-    return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]
-
-
-def _pending_chunk_file_writes(
-    zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]
-) -> list[tuple[int, bytes]]:
-    """Return the writes that are still needed for a chunk, as pairs of file index and disk id."""
-    if not isinstance(scheme, ErasureCoded):
-        return [(0, disk_id) for disk_id in usable if disk_id not in holders[0]][: scheme.disks - len(holders[0])]
-    unplaced = [index for index, disks in enumerate(holders) if not disks]
-    return plan_fragment_puts(zones, scheme, holders, usable) or [*zip(unplaced, cycle(usable))]

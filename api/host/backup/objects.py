@@ -25,12 +25,13 @@ from api.core.kms.material import (
 from api.core.kms.object_keys import unwrap_with_customer_key
 from api.core.kms.service import verify_associated_data
 from api.core.kms.vault import Vault
-from api.host.backup.catalog import ChunkCatalog, ChunkContent, IndexEntry
+from api.host.backup.catalog import ChunkCatalog, IndexEntry
 from api.host.backup.connection import enter_in_background_loop
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fetched_rows import LazyBackupReader
 from api.host.backup.metadata_rows import LISTED_OBJECTS_MAX
 from api.host.backup.streams import map_in_threads, pack_concurrency
+from api.operator.admin.chunk_files import ChunkContent
 from api.operator.admin.schema import Extracted, SavedObject, Unextracted
 from api.runtime.http.timestamps import iso_time
 from api.runtime.http.version_ids import version_id_of

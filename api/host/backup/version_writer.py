@@ -25,11 +25,10 @@ from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.encryption.cipher import ObjectKey, PartWriteAttempt, part_numbers_and_sizes
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
-from api.host.backup.catalog import ChunkContent
 from api.host.backup.connection import BlockingClusterConnection
-from api.host.backup.fill import encode_chunk_files, store_chunk_files
 from api.host.backup.objects import BackupRunReader
 from api.operator.admin.action import Admin
+from api.operator.admin.chunk_files import ChunkContent, encode_chunk_files, store_chunk_files
 from api.steward.cluster_keys import ReloadingSealer
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused

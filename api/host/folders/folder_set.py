@@ -43,12 +43,13 @@ from api.host.folders.work import open_work_folder, set_link, set_work_folder_li
 from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import CHOICES_FILE, LAYOUT_FILE
+from cluster.host_files import CHOICES_FILE, LAYOUT_FILE, STANDBY_FILE
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command, trilith_executable
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import ServerLayout, current_choices, decode_choices, decode_layout
+from cluster.local.standby import decode_standby_record, is_standby
 from cluster.local.supervisor import hold_supervisor_pid_file
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.planner.model import Choices
@@ -163,6 +164,7 @@ class FolderSet(ExitStack):
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
         lacks_members = len(config.member) < layout.members_min and not is_reachable_by_other_hosts(config)
+        lacks_members = lacks_members and not is_standby(self.base)
         return layout.is_changing or bool(self.new_folders) or self.drive_count > layout.drives or lacks_members
 
     @property
@@ -409,6 +411,8 @@ class FolderSet(ExitStack):
     def recovery_command(self) -> str:
         """Return the `trilith recover` command that rebuilds a cluster from the data left in the folders. Does not
         block."""
+        if (record := decode_standby_record(self._copy.files.get(STANDBY_FILE))) and record.is_standby:
+            return "`trilith standby add NAME` at the primary, and start with the new token and --discard-newer"
         found = [one for one in self.folders if one.scan.disks] or self.folders
         disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
         members = [str(one.path) for one in found[:3]] if len(found) > 1 else []

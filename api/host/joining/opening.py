@@ -29,6 +29,7 @@ from cluster.local.public import PublicAccess, install_or_issue_certificate, val
 from cluster.local.sections import set_dial_addresses
 from cluster.local.server_layout import COPIES
 from cluster.local.settings import change_settings
+from cluster.local.standby import refuse_on_standby
 from cluster.ports import (
     free_node_ports,
     is_address_in_use,
@@ -54,6 +55,7 @@ def open_cluster_to_other_hosts(config: Config, host: str | None) -> Config:
     Returns the new configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig) if the
     cluster cannot be opened at that address, and Unavailable if a node does not respond.
     """
+    refuse_on_standby(config.base, "add hosts after its promotion")
     current = own_host_address(config)
     if current and host not in (None, current):
         raise Refused(

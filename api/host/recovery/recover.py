@@ -57,6 +57,7 @@ from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERY_FOLDER, OldDisk, RestoreRecord, SnapshotInfo
 from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.local.setup import HostConfigBackup, Secrets
+from cluster.local.standby import refuse_on_standby
 from cluster.local.sudo import readable_input_path, require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
 from cluster.local.takeover import refuse_partial_minio_import
@@ -169,6 +170,7 @@ def recover_cluster(given: Path, options: RecoveryOptions, review: ReviewCallbac
     recoveries. Raises Refused: HasQuorum if the old cluster works, NothingFound or NoDisk if too little is left, and
     RecoveryUnderWay during another recovery.
     """
+    refuse_on_standby(given, "promote it, or start it with a new token and --discard-newer")
     folder = given.resolve()
     for path in (str(folder), *options.disks, *options.member_dir):
         require_utf8_path(Path(path))

@@ -21,8 +21,9 @@ from api.host.first_start import create_cluster_in_locked_folders, validate_root
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.layout_report import print_layout
 from api.host.foreground import StartupStep
-from api.host.run import open_folders, run_host
+from api.host.run import run_host
 from api.host.spec import HostSpec
+from api.host.standby.start import open_server_folders
 from api.migration.minio.server import settings
 from api.migration.minio.server.arguments import ServerArguments, ServerFile, read_server_file
 from api.migration.minio.server.buckets import default_buckets
@@ -68,6 +69,7 @@ from cluster.local.server_layout import (
     record_choices,
 )
 from cluster.local.settings import change_settings, setting_value
+from cluster.local.standby import is_standby
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, has_cluster, refuse_minio_data
 from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices, Plan
@@ -93,11 +95,7 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     environment = dict(os.environ)
     variables = MinioVariables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
     os.environ.update(variables.others)
-    for name in variables.names_with_comments:
-        print_message(
-            f"warning: the value of {name} seems to end with a `# comment`. As in MinIO, that text is part of the "
-            "value; if it is a comment, move it to a separate line"
-        )
+    _warn_about_comments(variables)
     yaml = _load_server_file(arguments.file, variables)
     given = expand_folder_arguments(yaml.folders or _folder_arguments(arguments.words, variables))
     spec = _host_spec_with_addresses(
@@ -115,22 +113,22 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
     for_takeover = _resolve_secret_variables(variables, key) if needs_minio_takeover(given, paths) else None
     refuse_unsupported_protections(variables)
-    unsupported = describe_unsupported_features(variables.variables_with_plain_secrets({}))
-    if unsupported and for_takeover is None and not any_folder_has_cluster([*map(str, given)]):
-        raise Refused("BadConfig", "\n".join(f"{one}. Remove the variable to run without it" for one in unsupported))
-    for line in unsupported:
-        print_message(f"warning: {line}")
+    _check_unsupported_features(variables, given, is_takeover=for_takeover is not None)
     choices = Choices(str(spec.copies or ""), parity, find_metadata_folder(arguments.metadata_drive, paths))
     switch_to_folder_owner(paths)
     if arguments.plan:
         return _preview_layout(given, paths, choices, for_takeover)
     create = partial(_create_cluster, spec, key or settings.WELL_KNOWN_KEY, choices)
-    if for_takeover is not None:
+    if for_takeover is not None and arguments.standby and not any(map(os.path.exists, paths)):
+        raise Refused("FolderNotEmpty", "the folders contain MinIO's data; give a standby empty folders")
+    if for_takeover is not None and not arguments.standby:
         _take_over_minio_data(spec, given, for_takeover, certificate, create, choices)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
     with (
         closing(StartupListenSocket(spec.listen or "", spec.port or 0)) as early,
-        open_folders(spec, create) as folders,
+        open_server_folders(
+            spec, create, arguments.standby, key, choices, discard_newer=arguments.discard_newer
+        ) as folders,
     ):
         config = load(folders.base / FILE_NAME)
         _check_storage_class(config, folders, parity)
@@ -145,16 +143,11 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
             config = _move_members_to_distinct_folders(config, working)
         folders.refresh(trusts_base=True)
         empty, others = find_subfolders_not_made_by_cluster(config, working)
-        for hidden in (
-            found for one in working if config.takeover for found in find_hidden_clusters(enclosing_minio_folder(one))
-        ):
-            print_message(
-                f"warning: {hidden} contains a separate cluster, whose objects this server does not serve; "
-                f"run `trilith server {hidden}` to serve them"
-            )
-        others = [one for one in others if certs_dir is None or one != certs_dir.resolve()]
+        _warn_about_hidden_clusters(config, working)
         _print_startup_warnings(
-            config, others, grows=folders.needs_layout_change and folders.layout.has_automatic_redundancy(config)
+            config,
+            [one for one in others if certs_dir is None or one != certs_dir.resolve()],
+            grows=folders.needs_layout_change and folders.layout.has_automatic_redundancy(config),
         )
         steps = [
             check_root_key_is_unique,
@@ -162,6 +155,8 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
             *steps,
             partial(print_layout, folders),
         ]
+        if is_standby(config.base):  # its only API process runs the follower, and its metadata comes from the primary
+            spec, steps, arguments = replace(spec, apis=1), [], replace(arguments, apply_file=None)
         export_startup_variables(variables)
         then = run_host(
             _restrict_plain_http_to_loopback(config, replace(spec, apply_file=arguments.apply_file)),
@@ -172,6 +167,32 @@ def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
     if then == "execute":
         _restart_with_environment(environment)
     return None
+
+
+def _warn_about_comments(variables: MinioVariables) -> None:
+    for name in variables.names_with_comments:
+        print_message(
+            f"warning: the value of {name} seems to end with a `# comment`. As in MinIO, that text is part of the "
+            "value; if it is a comment, move it to a separate line"
+        )
+
+
+def _check_unsupported_features(variables: MinioVariables, given: Sequence[Path], *, is_takeover: bool) -> None:
+    unsupported = describe_unsupported_features(variables.variables_with_plain_secrets({}))
+    if unsupported and not is_takeover and not any_folder_has_cluster([*map(str, given)]):
+        raise Refused("BadConfig", "\n".join(f"{one}. Remove the variable to run without it" for one in unsupported))
+    for line in unsupported:
+        print_message(f"warning: {line}")
+
+
+def _warn_about_hidden_clusters(config: Config, working: Sequence[Path]) -> None:
+    for hidden in (
+        found for one in working if config.takeover for found in find_hidden_clusters(enclosing_minio_folder(one))
+    ):
+        print_message(
+            f"warning: {hidden} contains a separate cluster, whose objects this server does not serve; "
+            f"run `trilith server {hidden}` to serve them"
+        )
 
 
 def _restart_with_environment(environment: dict[str, str]) -> None:

@@ -94,6 +94,8 @@ def _describe_client_and_data_impact(survey: StatusInputs, *, is_blocked: bool) 
     facts, under_replicated = survey.facts, survey.facts.under_replicated
     if survey.space is None:
         return "Clients are not served, and the state of the data is not known"
+    if facts.role != "primary":
+        return "This site is not the primary, so no client is affected"
     service = "Clients can only read" if is_blocked else "Clients are served"
     if "replicas" in facts.unknown:
         return f"{service}, and the state of the data is not known"

@@ -58,6 +58,7 @@ from api.operator.status import (
     services,
     slices,
     speed,
+    standbys,
     stopping,
     takeover,
     workers,
@@ -117,6 +118,7 @@ METADATA_SECTIONS = {
     "public_url": public_url.read,
     "ldap": ldap.read,
     "edges": edges.read,
+    "standbys": standbys.read,
     "backups": backups.read,
     "pause": pause.read,
     "takeover": takeover.read,
@@ -315,6 +317,8 @@ class StatusReader:
             services=services.list_services(config, self._process.name, polled),
             capacity=capacity_of_responding_disks(nodes),
             copies=config.copies,
+            role="standby" if nodes.space.is_standby else "primary",
+            standbys=[self._process.standby.facts()] if self._process.standby else None,
         )
         folders.mark_nodes_on_failed_drives(facts, problems)
         services.infer_host_of_this_process(facts, {node.name for node in nodes.up() if node.on_this_host})
@@ -341,6 +345,7 @@ class StatusReader:
                 facts, reported.started_s, {name for one, last in polled if one.up for name in last.stopped}
             ),
             problems,
+            unfenced=self._process.unfenced,
         )
 
 
@@ -365,7 +370,13 @@ async def _read_sections(
         async with trio.open_nursery() as nursery:
             for name in of_metadata:
                 nursery.start_soon(read, name)
-    for name in pause.SECTIONS_SILENT_WHILE_PAUSED if space.paused else ():
+    silent: tuple[str, ...] = pause.SECTIONS_SILENT_WHILE_PAUSED if space.paused or space.fenced_by else ()
+    if survey.facts.role == "standby":
+        silent += standbys.SECTIONS_SILENT_ON_STANDBY
+        for name in standbys.SECTIONS_SILENT_ON_STANDBY:
+            reports[name].tables.clear()
+        survey.facts.protection = survey.facts.backups = None
+    for name in silent:
         reports[name].classified.clear()
         reports[name].seen.clear()
     if (own := survey.facts.own_host) and not survey.nodes.workers.joining:

@@ -165,6 +165,7 @@ class StatusInputs:
     folder_problems: list[FolderFinding] = field(default_factory=list)  # as this host's supervisor reports them
     # Nodes whose state is already explained by a status entry about their host or folder.
     covered: set[str] = field(default_factory=set)
+    unfenced: tuple[str, str] | None = None
     has_unconverted_single_copies: bool = False  # whether objects may have one copy although no bucket has
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)

@@ -1,14 +1,17 @@
 """Finds the URLs and the certificates with which an edge on another host reaches the object port."""
 
+import ssl
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from api.protocols.origin.token import EdgeToken
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, has_own_client_facing_ca
+from cluster.outside_tls import outbound_tls_context
 from cluster.ports import format_listen_address, is_loopback, own_ipv4_addresses, parse_listen_address
 
 ORIGINS_MAX = 16
@@ -28,13 +31,14 @@ class ObjectPortListener(NamedTuple):
     public_url: str = ""
 
 
-def public_listener(config: Config, name: str, port: int) -> ObjectPortListener:
+def public_listener(config: Config, name: str, port: int, bound: str = "") -> ObjectPortListener:
     """Return the listener through which other machines reach an API process.
 
     It reads the configuration file again, because a public listener may have been opened since the process started.
+    `bound` is the address of the open port, which the command line may have chosen.
     """
     own, folder = next(api for api in config.api if api.name == name), config.path(config.identity.tls)
-    address, s3 = parse_listen_address(own.object_listen)[0], config.s3
+    address, s3 = bound or parse_listen_address(own.object_listen)[0], config.s3
     with suppress(OSError, Refused):
         s3 = load(config.path(FILE_NAME)).s3
     chain = config.path(own.tls_cert) if own.tls_cert else None
@@ -112,3 +116,19 @@ def _certificate_host_names(chain: Path) -> list[str]:
         return []
     found = (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))
     return [name for name in found if "*" not in name]
+
+
+def origin_tls_context(token: EdgeToken) -> ssl.SSLContext:
+    """Return the TLS context for connections to the origin, which trusts the token's certificates and the system's CAs.
+
+    Raises Refused (BadEdgeToken) if the token's certificates are invalid.
+    """
+    if not any(url.startswith("https:") for url in token.origins):
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used; avoids the slow loading of the system's CAs
+    context = outbound_tls_context()
+    if token.certificates:
+        try:
+            context.load_verify_locations(cadata=token.certificates)
+        except (ssl.SSLError, TypeError) as error:
+            raise Refused("BadEdgeToken", f"the certificates in the edge token cannot be used: {error}") from error
+    return context

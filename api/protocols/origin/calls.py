@@ -8,7 +8,7 @@ from api.core.data.space import SpaceView, disks_in_use, host_of_disk
 from api.protocols.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
 from api.protocols.origin.registry import EdgeRegistry
 from api.runtime.http.messages import Request, Response
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.edges import EdgeReport
 
 REPORT = "report"
@@ -53,6 +53,8 @@ class EdgeReportAndEvictionHandlers:
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # separate operation name, because a long poll mostly waits
         found = await self._registry.wait_for_evictions(decode(message, int))
+        if reason := self._space.why_not_primary:  # the edge must not confirm its cached responses
+            raise Unavailable("NotPrimary", reason)
         # Authenticate again, because the edge may have been removed while it waited for evictions.
         await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))

@@ -32,8 +32,8 @@ class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
         """The credential that the edge sends with each request to the origin, as `NAME:SECRET`."""
         return f"{self.name}:{self.secret}"
 
-    def to_text(self) -> str:
-        return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+    def to_text(self, prefix: str = _PREFIX) -> str:
+        return prefix + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
     def __repr__(self) -> str:
         return f"EdgeToken(name={self.name!r}, origins={self.origins!r})"
@@ -41,15 +41,20 @@ class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
 
 def parse_token(text: str) -> EdgeToken:
     """Decode an edge token. Raises Refused (BadEdgeToken) if it is malformed or truncated."""
-    before, _, encoded = text.strip().partition(_PREFIX)
-    try:
-        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=EdgeToken)
-    except (ValueError, *UNDECODABLE):
-        token = None
-    if before or token is None or not token.origins:
+    if (token := decode_token(text, _PREFIX)) is None:
         message = f"this is not a complete edge token; `trilith edge add NAME` prints one, which begins with {_PREFIX}"
         raise Refused("BadEdgeToken", message)
     return token
+
+
+def decode_token(text: str, prefix: str) -> EdgeToken | None:
+    """Decode a token that begins with `prefix`, or return None if it is malformed or truncated."""
+    before, _, encoded = text.strip().partition(prefix)
+    try:
+        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=EdgeToken)
+    except (ValueError, *UNDECODABLE):
+        return None
+    return None if before or not token.origins else token
 
 
 def new_edge_secret() -> str:

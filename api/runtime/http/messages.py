@@ -47,9 +47,13 @@ SINGLE_HEADERS = frozenset(
 refused (RFC 9110 5.3)."""
 
 POLLED_OPERATIONS = frozenset(
-    {"minio:metrics", *(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))}
+    {
+        "StandbyCall",
+        "minio:metrics",
+        *(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic")),
+    }
 )
-"""The operations that monitoring tools and the console poll continuously."""
+"""The operations that monitoring tools, standbys and the console poll continuously."""
 
 _INTERPRETED_HEADER = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"

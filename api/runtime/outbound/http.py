@@ -1,4 +1,4 @@
-"""Makes HTTP requests to Vault, OpenID Connect issuers and the audit webhook. All requests follow these rules:
+"""Makes HTTP requests to Vault, OpenID Connect issuers, webhooks and a primary. All requests follow these rules:
 
 * The trusted CAs come from `cluster.outside_tls`.
 * The proxy comes from `cluster.outside_proxy`.
@@ -51,7 +51,11 @@ class ExternalHttpClient(trio.abc.AsyncResource):
         tls: Callable[[], ssl.SSLContext] = outbound_tls_context,
         *,
         uses_proxy: bool = False,
+        response_bytes_max: int = RESPONSE_BYTES_MAX,
+        call_s_max: float | None = None,
     ) -> None:
+        self._response_bytes_max = response_bytes_max
+        self._call_s_max = call_s_max
         self._idle_timeout_s = idle_timeout_s
         self._open = partial(_open_transport, tls=tls, uses_proxy=uses_proxy)
         self._transport: httpx2.AsyncHTTPTransport | None = None
@@ -71,7 +75,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
     ) -> tuple[int, Mapping[str, str], bytes]:
         """Send a request as `call` does, and return the status, the headers and the body of the response."""
         try:
-            with trio.fail_after(CALL_S_MAX):
+            with trio.fail_after(self._call_s_max or CALL_S_MAX):
                 async with self._opening:
                     if self._transport is None:
                         self._transport = await trio.to_thread.run_sync(self._open, url)
@@ -80,7 +84,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
                     return (
                         response.status_code,
                         response.headers,
-                        await _read_limited_body(response) if reads_body else b"",
+                        await _read_limited_body(response, self._response_bytes_max) if reads_body else b"",
                     )
         except (trio.TooSlowError, httpx2.TimeoutException):
             raise TimeoutError("the server did not respond in time") from None
@@ -132,15 +136,15 @@ def _environment_proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
     return httpx2.Proxy(f"http://{address}")  # as in urllib, a tunnel begins without TLS whatever the scheme
 
 
-async def _read_limited_body(response: "httpx2.Response") -> bytes:
+async def _read_limited_body(response: "httpx2.Response", bytes_max: int) -> bytes:
     body = bytearray()
     with trio.CancelScope() as reading:
         async for piece in response.aiter_raw():
             body += piece
-            if len(body) > RESPONSE_BYTES_MAX:
+            if len(body) > bytes_max:
                 reading.cancel()  # `break` would not close the inner generators of httpx2
     if reading.cancel_called:
-        raise OSError(f"the response has more than {RESPONSE_BYTES_MAX} bytes")
+        raise OSError(f"the response has more than {bytes_max} bytes")
     return bytes(body)
 
 

@@ -68,8 +68,8 @@ LOSS_REPORTED_S = 3600.0
 """The minimum time for which the status keeps reporting lost audit lines after the destination has recovered."""
 
 _BODY_REJECTED_STATUSES = frozenset({400, 413, 422})
-_EDGE_OPERATIONS = frozenset({"EdgeCall", "EdgePoll"})
-_UNLOGGED = _EDGE_OPERATIONS | POLLED_OPERATIONS
+_REMOTE_SITE_OPERATIONS = frozenset({"EdgeCall", "EdgePoll", "StandbyCall"})
+_UNLOGGED = _REMOTE_SITE_OPERATIONS | POLLED_OPERATIONS
 _READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DENIED_STATUSES = frozenset({401, 403})
 
@@ -147,7 +147,7 @@ class AuditLog:
 
     def record_request(self, request: Request, status: int, code: str) -> None:
         """Queue the audit line for a finished request, if this kind of request is audited."""
-        is_read = request.method in _READ_METHODS or request.notes.operation in _EDGE_OPERATIONS
+        is_read = request.method in _READ_METHODS or request.notes.operation in _REMOTE_SITE_OPERATIONS
         is_optional = is_read and status not in _DENIED_STATUSES
         if not self._destinations or (is_optional and (not self._has_reads or request.notes.operation in _UNLOGGED)):
             return

@@ -137,6 +137,8 @@ def _follow_moved_database_maps() -> None:
 
 
 def _replace_process_forking() -> None:
+    from api.cli.main import main
+    from api.migration.minio import run_server
     from api.runtime.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks
@@ -149,8 +151,9 @@ def _replace_process_forking() -> None:
             raise Unavailable("NotChecked", str(error)) from error
 
     replace_in_all_modules(forks.preload_modules_for_fork, lambda: False)
-    # An exec call is not simulated; the supervisor restarts the process instead.
+    # An exec call is not simulated; the supervisor restarts the process instead, and a server repeats its command.
     replace_in_all_modules(kept_ports.keep_ports_open, do_nothing)
+    replace_attributes(run_server, reexec_process=lambda: main(prog_name="trilith"))
     replace_attributes(isolation, _fork_and_read_response=in_fork)
 
 

@@ -26,6 +26,7 @@ MEANINGS = """
 --allow-public        | copy private objects into a public bucket       | backup import
 --apis                | the number of API processes                     | backup init join server up
 --apply               | a file of `trilith apply` for each start        | autojoin server up
+--bandwidth           | the limit of bytes per second                   | standby target
 --bucket              | the bucket that it is limited to                | group import key policy target trace user
 --bypass              | override governance retention                   | bucket export lock rm
 --ca                  | the CA certificates of a server                 | login notification target
@@ -42,14 +43,14 @@ MEANINGS = """
 --delete              | delete what the source lacks                    | export sync website
 --description         | what a key is for                               | key user
 --dir                 | the folder of the cluster on this host          | *
---discard-newer       | drop changes that a recovery lacks              | disk join
+--discard-newer       | drop changes that the running cluster lacks     | disk join server
 --disk                | the folder of a disk                            | autojoin backup init join recover up
 --dry-run             | --plan                                          | *
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
 --follow              | go on with what is new                          | import logs
---force               | do what is otherwise refused | backup bucket disk host policy process recover resume sync target
+--force               | override a refusal | backup bucket disk host policy process recover resume standby sync target
 --from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | export import put
@@ -68,6 +69,7 @@ MEANINGS = """
 --no-wait             | end without waiting                             | bucket kms mv settings watch
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | backup mv replication
+--origin              | where the other site reaches this cluster       | edge standby
 --password-file       | the secret for signing in at a target           | notification target
 --permissions         | what it may do in a --bucket                    | group key user
 --plan                | print what would happen, and change nothing     | *

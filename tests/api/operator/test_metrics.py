@@ -144,6 +144,7 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
             ("/targets", b'{"name": "hook", "url": "http://127.0.0.1:1"}'),
             ("/notifications/default", rule),
             ("/edges", b'{"name": "near"}'),
+            ("/standbys", b'{"name": "far"}'),
         ):
             await cluster.call("POST", path, body, app=cluster.apps.operator)
         await cluster.apps.meta.commit(SetTarget(Target("far", "s3", "")), deadline=trio.current_time() + 60)
@@ -170,6 +171,7 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
     unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
     unseen |= {"trilith_worker_error_timestamp_seconds", "trilith_host_round_trip_seconds"}
     unseen |= {"trilith_growth_bytes_per_day", "trilith_full_in_seconds", "trilith_failed"}
+    unseen |= {f"trilith_standby_{name}" for name in ("lag_seconds", "lag_bytes", "received_bytes_total")}  # none runs
     assert found.keys() | unseen == described.keys()
     assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
 

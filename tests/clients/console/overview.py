@@ -141,3 +141,15 @@ def read_scrubs(visitor: Visitor) -> None:
         status["repair"] = {"step": step, "chunks": 0, "checked": 700, "made": 3, "left": 1, "left_bytes": 0}
         page.get_by_text(text).wait_for()
     page.unroute("**/operator/status")
+
+
+def read_standbys(visitor: Visitor) -> None:
+    """The overview of a standby names its primary, and shows its lag."""
+    page, status = visitor.page, visitor.call("GET", "operator/status")
+    own = {"name": "nas2", "state": "behind", "lag_s": 90, "lag_bytes": 3 << 20, "primary": "https://nas1:9000"}
+    status |= {"role": "standby", "standbys": [own], "protection": None, "backups": None}
+    page.route("**/operator/status", lambda route: route.fulfill(json=status))
+    visitor.go("overview")
+    page.get_by_text("This server is a standby of https://nas1:9000").wait_for()
+    assert re.search(r"behind\s+\d.+\s3(\.0)? MiB", page.get_by_role("row", name="nas2").inner_text())
+    page.unroute("**/operator/status")

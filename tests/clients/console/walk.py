@@ -21,7 +21,7 @@ from finding import make_an_inventory, search_a_bucket
 from live_requests import trace_requests
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from organizing import download_zip, rename_objects, sort_large_folder, sort_objects
-from overview import lose_a_host, read_scrubs, read_time_axis, watch_cluster
+from overview import lose_a_host, read_scrubs, read_standbys, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
 from storage import (
@@ -392,6 +392,7 @@ def main(url: str, large: str, count: str) -> None:
             ("a lost host", lambda: lose_a_host(root)),
             ("time axis", lambda: read_time_axis(root)),
             ("scrubs", lambda: read_scrubs(root)),
+            ("standbys", lambda: read_standbys(root)),
             ("encryption", lambda: encrypt_an_object(root)),
             ("object lock", lambda: lock_an_object(root)),
             ("live changes", lambda: watch_changes(root)),

@@ -25,6 +25,8 @@ class ServerArguments(msgspec.Struct, frozen=True):
     apis: int | None
     metadata_drive: str | None = None
     plan: bool = False
+    standby: str | None = None
+    discard_newer: bool = False
 
 
 class _Pool(msgspec.Struct):

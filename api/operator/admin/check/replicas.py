@@ -39,6 +39,7 @@ from api.steward.repair.rebuild import find_quarantined_replicas, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from cluster.errors import Refused, Unavailable
+from cluster.local.standby import refuse_on_standby
 from cluster.tasks import open_first_error_nursery
 from cluster.work_folder import read_folder_problems
 from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
@@ -137,6 +138,8 @@ class ReplicaCheck:
     """
 
     def __init__(self, admin: Admin, without: bytes | None = None, bookmarks: Bookmarks | None = None) -> None:
+        if without is None:
+            refuse_on_standby(admin.config.base, "`trilith standby drill` checks its data")
         self._bookmarks = bookmarks or Bookmarks()
         self._admin = admin
         self._meta = admin.meta

@@ -192,7 +192,7 @@ async def test_a_run_keeps_no_hash_list_of_the_chunks_that_it_has_read(tmp_path)
     async with running_site(tmp_path) as site, connect_to_cluster(site.config) as (meta, nodes):
         await site.put("a")
         [chunk] = (await ask(site, ListChunks())).chunks
-        assert await add._read_chunk_from_any_disk(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
+        assert await add.read_chunk_from_any_disk(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
         assert not any(node._hash_lists.get(chunk.chunk_id) for node in nodes.up())
 
 

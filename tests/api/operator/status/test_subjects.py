@@ -400,6 +400,13 @@ async def an_edge_falls_silent(patch):
         yield w
 
 
+@breaks("standbys", "the standby far has never connected", None)
+async def a_standby_never_connects(_patch):
+    async with watched() as w:
+        await send(w, "POST", "/standbys", {"name": "far"})
+        yield w
+
+
 async def record_backup(w, progress, *, full=True, **end):
     meta = MetaCalls(w.cluster.apps.meta, w.cluster.config.timings)
     started = await meta.commit(StartBackup("/mnt/b", "host", full))

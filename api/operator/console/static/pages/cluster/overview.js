@@ -6,6 +6,7 @@ import { WhenLoaded } from "../../parts/fields.js";
 import { duration, formatCount, formatSize, plural } from "../../parts/format.js";
 import { routeUrl } from "../../parts/route.js";
 import { Backups } from "./backups.js";
+import { Standbys } from "./standbys.js";
 import { Charts } from "./charts.js";
 import { HealthSummary } from "./findings.js";
 import { Hosts } from "./hosts.js";
@@ -25,6 +26,7 @@ function describeFaultTolerance({ protection, hosts = [], under_replicated: unde
 }
 
 function Figures({ status }) {
+  if (status.role === "standby") return null; // its own metadata has no objects
   const { classes = [], copies, usable_bytes: usable } = status;
   const sum = (field) => classes.reduce((total, one) => total + one[field], 0);
   const figures = {
@@ -55,7 +57,7 @@ export function Overview({ status, session }) {
       <header class="title"><h1>Overview</h1><a href=${routeUrl(["cluster"])}>The cluster in detail</a></header>
       <${WhenLoaded} loaded=${status}>${(found) => html`
         <${HealthSummary} loaded=${status} session=${session} />
-        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} session=${session} />`}
+        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Standbys} status=${found} /><${Backups} status=${found} session=${session} />`}
         ${!status.error && found.growth && html`<${Growth} growth=${found.growth} />`}
         <h2 class="heading">Connect a client</h2>
         <div class="card"><${Connect} /></div>

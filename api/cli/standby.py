@@ -1,0 +1,231 @@
+"""`trilith standby`: manages the standbys of a primary, and tests and promotes a standby."""
+
+import shlex
+import sys
+import time
+from contextlib import suppress
+from urllib.parse import quote, urlsplit
+
+import click
+
+from api.cli.options import (
+    TEXT,
+    SelectedCluster,
+    SizeType,
+    dir_option,
+    json_option,
+    load_cluster_config,
+    plan_option,
+    uses_operator_port,
+    yes_option,
+)
+from api.cli.output import confirm, format_table, print_json, print_message
+from api.client.endpoint import find_connection_settings
+from api.client.http import Client, decode
+from api.client.progress import escape_for_terminal
+from api.operator.schema import (
+    NewStandby,
+    Promotion,
+    PromotionRequest,
+    StandbyAdded,
+    StandbyFacts,
+    StandbyLimit,
+    StandbyList,
+    StatusFacts,
+)
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.ports import is_loopback
+from cluster.text import human_bytes, human_seconds, plural
+
+RESTART_TIMEOUT_S = 300.0
+_BANDWIDTH_HELP = "The bytes per second that the standby may fetch, such as 10MiB; 0 means no limit."
+
+
+@click.command()
+@click.argument("name", type=TEXT)
+@click.option(
+    "--origin",
+    "urls",
+    metavar="URL",
+    type=TEXT,
+    multiple=True,
+    help="URL at which the standby reaches this cluster's object port; repeatable (default: as for an edge).",
+)
+@click.option("--bandwidth", type=SizeType(), default=0, help=_BANDWIDTH_HELP)
+@uses_operator_port
+def add(name: str, urls: tuple[str, ...], bandwidth: int, cluster: SelectedCluster, as_json: bool) -> None:
+    """Register a standby, and print its token.
+
+    The token works once. Whoever uses it gets all data and all keys of this cluster.
+    """
+    response = cluster.operator().send_json("POST", "/standbys", NewStandby(name, urls, bandwidth), idempotent=False)
+    added = decode(response, StandbyAdded)
+    if as_json:
+        print_json(added)
+        return
+    click.echo(added.token)
+    print_message(
+        escape_for_terminal(f"this token works once, and points to {', '.join(added.urls)}. On the standby, run:")
+    )
+    print_message("  trilith server FOLDER... --standby TOKEN")
+    if not (remote := [url for url in added.urls if not is_loopback(urlsplit(url).hostname or "")]):
+        print_message("warning: only this machine can reach that address; --origin URL sets another one")
+    elif any(url.startswith("http:") for url in remote):
+        print_message("warning: without HTTPS, others on the network can read all data; see `trilith certificate`")
+
+
+@click.command("list")
+@uses_operator_port
+def show(cluster: SelectedCluster, as_json: bool) -> None:
+    """List the standbys, with their lag."""
+    found = decode(cluster.operator().call("GET", "/standbys"), StandbyList)
+    if as_json:
+        print_json(found)
+    elif found.standbys:
+        click.echo(format_table([("NAME", "STATE", "LAG", "TO FETCH", "LIMIT"), *map(_standby_row, found.standbys)]))
+    else:
+        print_message("this cluster has no standby; `trilith standby add NAME` adds one")
+
+
+def _standby_row(one: StandbyFacts) -> tuple[str, ...]:
+    return (
+        one.name,
+        one.state,
+        "-" if one.lag_s is None else human_seconds(one.lag_s),
+        "-" if one.lag_bytes is None else human_bytes(one.lag_bytes),
+        f"{human_bytes(one.bytes_per_s)}/s" if one.bytes_per_s else "none",
+    )
+
+
+@click.command("set")
+@click.argument("name", type=TEXT)
+@click.option("--bandwidth", type=SizeType(), required=True, help=_BANDWIDTH_HELP)
+@uses_operator_port
+def change(name: str, bandwidth: int, cluster: SelectedCluster, as_json: bool) -> None:
+    """Change the bandwidth limit of a standby."""
+    cluster.operator().send_json("PUT", f"/standbys/{quote(name, safe='')}", limit := StandbyLimit(bandwidth)).body()
+    print_json(limit) if as_json else print_message(escape_for_terminal(f"changed the limit of the standby {name}"))
+
+
+@click.command()
+@click.argument("name", type=TEXT)
+@click.option(
+    "--force", is_flag=True, help="Serve clients again, although this standby has begun to replace the cluster."
+)
+@uses_operator_port
+def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> None:
+    """Remove a standby, and revoke its credential.
+
+    The standby keeps the data and the keys that it has.
+    """
+    try:
+        cluster.operator().call(
+            "DELETE", f"/standbys/{quote(name, safe='')}", query={"unfence": "true"} if force else {}
+        ).body()
+    except Refused as error:
+        error.message += "; if it serves no clients, --force lets this cluster serve again" * (
+            error.code == "StandbyPromoted"
+        )
+        raise
+    print_json({"removed": name}) if as_json else print_message(escape_for_terminal(f"removed the standby {name}"))
+
+
+@click.command()
+@click.option("--force", is_flag=True, help="Promote even if the primary is unreachable, or content is missing.")
+@plan_option
+@yes_option
+@dir_option("the standby")
+@json_option
+def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: bool) -> None:
+    """Make this standby the primary.
+
+    The old primary stops serving first, so no write is lost. With --force, the changes that have not arrived are lost,
+    and the old primary serves until this site can reach it.
+    """
+    home = load_cluster_config(directory).home
+    found = _request_promotion(home, PromotionRequest(force, plan=True))
+    if plan:
+        print_json(found) if as_json else _print_promoted_state(found)
+        return
+    if not yes:
+        _print_promoted_state(found) if force else print_message("the primary will stop serving its clients")
+        confirm()
+    while not (found := _request_promotion(home, PromotionRequest(force))).is_done:
+        print_message(
+            escape_for_terminal(f"catching up: {found.problem or f'{human_bytes(found.behind_bytes)} are left'}")
+        )
+        time.sleep(2)
+    if not as_json:
+        _print_promoted_state(found)
+    _wait_until_primary(home)
+    print_json(found) if as_json else click.echo("this site is the primary")
+    print_message(
+        f"point the clients to it. Background work is paused until you run: trilith resume --dir {shlex.quote(home)}"
+    )
+
+
+def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
+    try:
+        with Client(find_connection_settings(directory, None, operator=True), attempts=1) as client:
+            return decode(client.send_json("POST", "/promotion", request), Promotion)
+    except Unavailable as error:
+        if not request.force and not request.plan:
+            error.message += ". Run the command again, or with --force if the primary is lost"
+        raise
+
+
+def _print_promoted_state(found: Promotion) -> None:
+    lines = [f"the standby has all changes up to {found.complete_until}; any later ones stay at the old primary"]
+    if found.is_lossless:
+        lines = ["the old primary has stopped serving, and the standby has all its changes"]
+    elif found.unapplied:
+        lines += [
+            f"it knows of {plural(found.unapplied, 'later change')}:",
+            *(f"  {one}" for one in found.unapplied_names),
+        ]
+    for line in (*lines, *[f"warning: the standby is incomplete: {found.damage}"] * bool(found.damage)):
+        click.echo(escape_for_terminal(line))
+
+
+def _wait_until_primary(directory: str) -> None:
+    deadline = time.monotonic() + RESTART_TIMEOUT_S
+    while time.monotonic() < deadline:
+        # The port and the root key change with the restart.
+        with (
+            suppress(TrilithError, OSError),
+            Client(find_connection_settings(directory, None, operator=True), attempts=1) as client,
+        ):
+            if (facts := decode(client.call("GET", "/status"), StatusFacts)).role == "primary" and facts.ready:
+                return
+        time.sleep(0.2)
+    raise Unavailable("NotReady", "the server has not come back; see its output. Its next start finishes the promotion")
+
+
+@click.command()
+@dir_option("the standby")
+@json_option
+def drill(directory: str | None, as_json: bool) -> None:
+    """Test a promotion on a copy of this standby's metadata.
+
+    The drill verifies the metadata, and looks up every chunk on the disks. It then promotes the copy, and reads from
+    and writes to each bucket. The standby keeps following. The exit code is 8 if anything fails.
+    """
+    config = load_cluster_config(directory)
+    from api.host.standby.drill import run_drill  # imported late, because it needs Linux
+
+    report = run_drill(config)
+    if as_json:
+        print_json(report)
+    else:
+        click.echo(
+            f"state of {report.state_time}: {plural(report.buckets, 'bucket')}, {plural(report.chunks, 'chunk')}"
+        )
+        refused = f"; the root key was refused {plural(report.refused, 'request')}" * bool(report.refused)
+        click.echo(
+            f"the promoted copy served {plural(report.reads, 'read')} and {plural(report.writes, 'write')}{refused}"
+        )
+        for line in (*report.failures, "the drill has failed" if report.failures else "the drill has passed"):
+            click.echo(escape_for_terminal(line))
+    if report.failures:
+        sys.exit(CommandExit.INCOMPLETE)

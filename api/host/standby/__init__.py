@@ -1,0 +1,1 @@
+"""What the host of a standby does: it prepares the folders, finishes a promotion, and runs a drill."""

@@ -1,0 +1,1 @@
+"""Standby sites: the calls that the primary serves, and the follower that makes them (`docs/internals/standby.md`)."""

@@ -1,0 +1,56 @@
+"""Describes standbys for the status and the operator API."""
+
+import time
+
+from api.operator.schema import StandbyFacts
+from api.operator.standby.gate import START_WAIT_S, read_standby_contacts
+from api.runtime.http.timestamps import iso_time_in_seconds
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.queries.standbys import ListStandbys
+from metaraft.protocol.standbys import StandbyContacts, StandbyReport
+
+SILENT_S = START_WAIT_S
+
+BEHIND_S = 60.0
+"""The lag from which a standby counts as behind."""
+
+
+async def read_standbys(meta: MetaCalls[MetaClient]) -> list[StandbyFacts]:
+    """Describe the standbys of this cluster. Raises the errors of the metadata client."""
+    found, now_ms = await meta.read(ListStandbys()), int(1000 * time.time())
+    has_enrolled = any(one.recipient for one in found.standbys)
+    contacts = await read_standby_contacts(meta) if has_enrolled else StandbyContacts(0, {})
+    described = []
+    for one in found.standbys:
+        silent_s = contacts.leading_s if contacts.leading_s >= SILENT_S else None
+        age_s, report = contacts.reports.get(one.name, (silent_s, one.report))
+        described.append(describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s))
+    return described
+
+
+def describe_standby(
+    name: str, report: StandbyReport | None, silent_s: float | None, now_ms: int, bytes_per_s: int
+) -> StandbyFacts:
+    """Describe a standby. `silent_s` is the time since its last call, or None if this site has only just started."""
+    if report is None:
+        return StandbyFacts(name, "new", bytes_per_s)
+    lag_s = max(0, now_ms - report.complete_ms) / 1000 if report.complete_ms else None
+    states = (
+        ("silent", (silent_s or 0) >= SILENT_S),
+        ("failing", report.problem),
+        ("connecting", silent_s is None),
+        ("incomplete", report.missing_chunks),
+        ("copying", report.is_copying),
+        ("behind", lag_s is None or lag_s >= BEHIND_S),
+    )
+    return StandbyFacts(
+        name,
+        next((state for state, applies in states if applies), "current"),
+        bytes_per_s,
+        lag_s=lag_s,
+        lag_bytes=report.behind_bytes,
+        complete_until=iso_time_in_seconds(report.complete_ms) if report.complete_ms else None,
+        missing_chunks=report.missing_chunks,
+        problem=report.problem,
+    )

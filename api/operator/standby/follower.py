@@ -1,0 +1,480 @@
+"""Replays the primary's log on a standby. It runs in the standby's only API process.
+
+* Entries are first executed in memory. They are committed only after their chunks are on the disks. So the current
+  database is always a state that the primary had, with all content that the primary could supply.
+* A file is deleted only after a synced state has no row for it.
+* If the primary has dropped entries or chunks that the standby needs, a new copy of the database is filled beside the
+  current one. Nothing is deleted meanwhile.
+* If the primary has gone back in its history, the standby keeps its newer state, and reports a problem.
+* While the drives sleep, routine entries wait in memory.
+"""
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.space import disks_in_use, is_disk_down_too_long
+from api.operator.admin.action import Admin
+from api.operator.standby.backlog import BATCH_ENTRIES_MAX, LOG_BYTES_MAX, Backlog
+from api.operator.standby.content import StandbyContent, disk_deadline
+from api.operator.standby.download import download_database
+from api.operator.standby.link import PrimaryLink
+from api.operator.standby.protocol import Enroll, Poll, Polled
+from api.operator.standby.replica import (
+    PAGE_CHUNKS,
+    ReplicaFiles,
+    files_without_row,
+    last_entry_time_ms,
+    page_of_chunks,
+    preview_chunk_changes,
+    referenced_chunks,
+)
+from api.steward.host_sync.envelope import Recipient
+from cluster.backoff import Backoff
+from cluster.config import Config
+from cluster.errors import Corrupt, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.idle import may_drive_spin_down, record_activity, record_drive_use, sleep_until_next_poll
+from cluster.local.standby import StandbyRecord
+from cluster.log import get_logger
+from cluster.tasks import in_thread, leaf_exceptions
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.standbys import FenceCluster
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.standbys import LogRequest, StandbyReport, hash_standby_secret
+from metaraft.query.frequent import bucket_usage
+from metaraft.raft.history import Landmark, histories_conflict
+from metaraft.raft.log import Entry
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader
+from metaraft.rows.lookups import decode_bucket, rows_with_prefix
+from metaraft.rows.schema import LEVEL, Kind, Reader, space_key
+from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.state.machine import UnknownMeaning
+from metaraft.storage.applier import DiskFailed
+from metaraft.storage.database import Store
+from metaraft.storage.inspect import read_applied_index_row
+from metaraft.storage.scrub import scrub_forever
+
+POLL_S = 1.0
+RETRY = Backoff(0.5, 5.0)
+
+LOST_AFTER_S = 30.0
+"""How long the primary must fail to read a chunk before the standby continues without it."""
+
+MISSING_MAX = 10_000
+"""The number of missing chunks that a standby remembers and retries. Another audit finds the others."""
+
+REPAIR_INTERVAL_S = 10.0
+_RETRIED_MAX = 32
+
+_SEEN_OFFSET = 1 << 60
+"""Keeps the `seen` values of the replica's files above all revisions of the standby's own cluster, and of a drill."""
+
+_log = get_logger("standby")
+
+
+class Follower:
+    """Follows a primary. The constructor blocks.
+
+    `complete_ms` is as in `StandbyReport`.
+    """
+
+    def __init__(
+        self, config: Config, meta: MetaClient, nodes: Nodes, record: StandbyRecord, link: PrimaryLink
+    ) -> None:
+        self.link, self.record, self.files = link, record, ReplicaFiles(config)
+        self.admin = Admin(config, meta, nodes)
+        self._meta, self._timings = meta, config.timings
+        self._content = StandbyContent(self.admin, link, self._find_other_forms, self._count_stored)
+        self.progress, self._saved = self.files.read_progress(), b""
+        self._saving = trio.Lock()
+        self._store: Store | None = None
+        self.backlog = Backlog(Landmark(0, 0))
+        self._polled: Polled | None = None
+        self._wake = trio.Event()
+        self._hold = 0, 0  # the log index and the revision from which the primary keeps entries and chunks
+        self.complete_ms = self._clock_offset_ms = 0
+        self._copy_bytes = self._stored_bytes = self._setup_index = 0
+        self._changed_at = self._repaired_at = -math.inf
+        self._lost_since: float | None = None
+        self.polled_at: float | None = None
+        self._errors: dict[str, str] = {}
+        self.is_copying = self.progress.is_damaged or not self.files.current.exists()
+        self._scope, self._stopped = trio.CancelScope(), trio.Event()
+        with suppress(TrilithError, OSError), open_snapshot(self.files.current / DATA_FILE) as txn:
+            stored = read_applied_index_row(rows := LmdbReader(txn))
+            self.backlog = Backlog(Landmark(stored.index, stored.term))
+            self.complete_ms = last_entry_time_ms(rows)
+
+    @property
+    def now_ms(self) -> int:
+        """The current time on the primary's clock."""
+        return int(1000 * time.time()) + self._clock_offset_ms
+
+    def report(self) -> StandbyReport:
+        behind = max(0, self._copy_bytes + self.backlog.size - self._stored_bytes)
+        behind += self._polled.page.left_bytes if self._polled and self._store else 0
+        problem, missing = self.damage() or next(iter(self._errors.values()), ""), len(self.progress.missing)
+        return StandbyReport(*self._hold, self.complete_ms, behind, self.is_copying, missing, problem[:500], LEVEL)
+
+    def has_changes_up_to(self, index: int) -> bool:
+        """Return whether the current database has all entries up to `index`, except for routine entries."""
+        return not self.is_copying and "poll" not in self._errors and self.backlog.complete_index >= index
+
+    def damage(self) -> str:
+        """Return the reason why the current state may be incomplete, or the empty string."""
+        if self.progress.is_damaged:
+            return "its metadata is damaged, and is being copied again"
+        for node in self.admin.nodes.status():
+            if node.silent or (node.status and node.status.state == "failed"):
+                return f"its disk {node.name} is down"
+            if node.status and (node.status.bad or node.status.missing):
+                return f"its disk {node.name} has damaged chunks, which are being fetched again"
+        if not self.progress.disk_ids <= {one.disk_id for one in self.admin.nodes.responding_daemons()}:
+            return "one of its disks is not available"
+        return "it has lost a disk, and is fetching that disk's chunks again" * self.progress.has_lost_disk
+
+    async def run(self) -> None:
+        """Follow until `stop` is called or the task is cancelled."""
+        self._changed_at = trio.current_time()
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._repeat, "poll", self._poll)
+                nursery.start_soon(self._repeat, "replay", self._replay)
+        self._stopped.set()
+
+    async def stop(self) -> None:
+        """Stop following, and close the database."""
+        self._scope.cancel()
+        await self._stopped.wait()
+
+    async def _repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
+        failures = 0
+        while True:
+            try:
+                await step()
+            except* (TrilithError, OSError, UnknownMeaning, DiskFailed) as errors:
+                failures = failures + 1 if name in self._errors else 1
+                self._record_error(name, next(leaf_exceptions(errors)))
+            else:
+                continue
+            await trio.sleep(RETRY.delay_after_failures(failures))
+
+    def _record_error(self, name: str, error: BaseException) -> None:
+        text = error.message if isinstance(error, TrilithError) else str(error)
+        if isinstance(error, Unavailable) and error.code == "TooFewDisks":
+            text = f"none of its disks accepts a chunk ({(error.detail or {}).get('reason')})"
+        text += "; upgrade the standby" * isinstance(error, UnknownMeaning)
+        if text != self._errors.get(name):
+            _log.warning("standby_step_failed", step=name, reason=text)
+        self._errors[name] = text
+
+    async def _persist[T](self, step: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a step until it succeeds. Raises only the errors after which the database must be opened again."""
+        failures = 0
+        while True:
+            try:
+                result = await step()
+            except Corrupt:
+                raise
+            except TrilithError as error:
+                if error.code != "DrillUnderWay":
+                    self._record_error("replay", error)
+                await trio.sleep(RETRY.delay_after_failures(failures := failures + 1))
+            else:
+                self._errors.pop("replay", None)
+                return result
+
+    # ---- receiving
+
+    async def _poll(self) -> None:
+        if self._polled is None:
+            await self._enroll()
+        backlog, setups = self.backlog, self.progress.setups
+        bytes_max = LOG_BYTES_MAX - backlog.log_bytes if self._store else 0
+        wanted = LogRequest(self.report(), backlog.last, min(bytes_max, self.link.bytes_per_s or bytes_max))
+        polled = await self.link.call(Poll(wanted, setups[-1].version if setups else b""), Polled)
+        self.polled_at, self._clock_offset_ms = trio.current_time(), polled.now_ms - int(1000 * time.time())
+        own = (*(self._store.landmarks if self._store else ()), wanted.after)
+        if polled.head < wanted.after.entry or histories_conflict(own, polled.page.landmarks):
+            raise Refused(
+                "PrimaryForked",
+                "the primary has gone back to an older state; promote the standby with --force to keep the newer "
+                "state, or start it with a new token and --discard-newer",
+            )
+        entries = polled.page.entries or []
+        if polled.setup is not None:
+            await in_thread(self.files.open_setups, [polled.setup])
+            self.progress.setups = [*(one for one in setups if one.version != polled.setup.version), polled.setup]
+        if polled.setup is not None or self._polled is None:
+            self._setup_index = polled.head
+            await self.save_progress()
+        self._polled, self.link.bytes_per_s = polled, polled.bytes_per_s
+        backlog.add(entries, polled.head, polled.now_ms)
+        backlog.is_cut_off = polled.page.entries is None
+        self._update_complete_time()
+        self._errors.pop("poll", None)
+        self._wake.set()
+        if entries and backlog.last.entry < polled.head:
+            await trio.sleep(sum(len(one.data) for one in entries) / (polled.bytes_per_s or math.inf))
+        else:
+            await sleep_until_next_poll(POLL_S)
+
+    async def _enroll(self) -> None:
+        """Fence the standby's own cluster, and exchange the token if that has not happened yet."""
+        if not (await self.admin.nodes.space.read()).fenced_by:
+            with suppress_refused("StandbyPromoted"):
+                await self.admin.meta.commit(FenceCluster(self.link.token.name))
+        if not self.progress.is_enrolled:
+            public = (await in_thread(Recipient, self.files.folder)).public
+            with suppress_refused("InvalidStandbyToken"):  # the response to an earlier attempt may have been lost
+                await self.link.call(Enroll(hash_standby_secret(self.record.secret), public), Done, with_token=True)
+            self.progress.is_enrolled = True
+
+    def _update_complete_time(self) -> None:
+        if not self.is_copying:
+            self.complete_ms = self.backlog.complete_ms or self.complete_ms
+
+    async def _wait_for_poll(self) -> None:
+        with trio.move_on_after(REPAIR_INTERVAL_S):
+            await self._wake.wait()
+        self._wake = trio.Event()
+
+    # ---- replaying
+
+    async def _replay(self) -> None:
+        """Copy the database if that is needed, and then follow until another copy is needed."""
+        with trio.move_on_after(self._timings.connect_s):
+            await self.admin.nodes.wait_for_first_status()
+        if self.is_copying:
+            await self._copy()
+        try:
+            await self._with_database(self.files.current, self._follow)
+        except* (Corrupt, DiskFailed):
+            self.is_copying = self.progress.is_damaged = True
+            await self.save_progress()
+            raise
+        self.is_copying = True
+
+    async def _with_database[T](self, folder: Path, use: Callable[[Store], Awaitable[T]]) -> T:
+        open_store = partial(Store.open, folder, cluster_id=self.record.primary, limits=self.admin.config.limits)
+        with closing(await trio.to_thread.run_sync(open_store)) as store:
+            stored = await store.read(read_applied_index_row)
+            self._store, self.backlog = store, Backlog(Landmark(stored.index, stored.term))
+            try:
+                await self._record_applied(store)
+                return await use(store)
+            finally:
+                self._store = None
+
+    async def _record_applied(self, store: Store) -> None:
+        self._hold, self._content.seen = (store.applied, store.revision), _SEEN_OFFSET + store.applied
+        self._copy_bytes = self._stored_bytes = 0
+        if not self.is_copying:
+            self.backlog.complete_ms = max(self.backlog.complete_ms, await store.read(last_entry_time_ms))
+            self._update_complete_time()
+
+    async def _copy(self) -> None:
+        files, progress = self.files, self.progress
+        while self._polled is None or "poll" in self._errors:
+            await self._wait_for_poll()
+        if not (files.next / DATA_FILE).exists():
+            self._hold, self._stored_bytes = (self._polled.head, self._polled.revision), 0
+            await in_thread(files.remove, files.next, files.download)
+            await download_database(self.link, files.download, self._hold[0], partial(setattr, self, "_copy_bytes"))
+            await in_thread(files.download.rename, files.next)
+        await self._record_own_disks()
+        is_filled = False
+        with suppress(Corrupt):
+            is_filled = await self._with_database(files.next, self._fill)
+        if not is_filled:
+            await in_thread(files.remove, files.next)
+            raise Unavailable("CopyFailed", "its new copy of the metadata is outdated or damaged, so it begins again")
+        await self._persist(partial(in_thread, files.make_next_current))
+        self.is_copying = progress.is_damaged = progress.has_lost_disk = False
+        progress.row_cursor, progress.file_cursor, progress.audited_s = None, b"", time.time()
+        await self.save_progress()
+        _log.info("standby_copied", index=self._hold[0])
+
+    async def _fill(self, store: Store) -> bool:
+        """Fetch all content of a new database. Return False if the primary's log is too short to complete it."""
+        while True:
+            self._copy_bytes, self._stored_bytes, is_complete = await store.read(_total_object_bytes), 0, True
+            cursor: bytes | None = b""
+            while cursor is not None:
+                page = await store.read(page_of_chunks, cursor)
+                is_complete &= await self._persist(partial(self._fetch, page.chunks))
+                cursor = page.cursor
+            if is_complete:
+                return True
+            # The primary has deleted some of the content. A later state does not reference it.
+            await self._wait_for_poll()
+            assert self._polled is not None
+            head = self._polled.head
+            while store.applied < head:
+                if self.backlog:
+                    await self._persist(partial(self._commit, store, self.backlog.next_batch()))
+                elif self.backlog.is_cut_off:
+                    return False
+                else:
+                    await self._wait_for_poll()
+
+    async def _follow(self, store: Store) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scrub_forever, store.scrub, self._timings.scrub_interval_s, lambda: None)
+            while await self._persist(partial(self._step, store)):
+                pass
+            nursery.cancel_scope.cancel()
+
+    async def _step(self, store: Store) -> bool:
+        """Apply one batch, and do a little upkeep. Return False if the database cannot follow the primary any more."""
+        backlog = self.backlog
+        await self._record_own_disks()
+        if backlog.changes:
+            self._changed_at = trio.current_time()
+            record_drive_use()
+            record_activity()
+        is_awake = not may_drive_spin_down(self._changed_at)
+        if backlog and (is_awake or len(backlog) >= BATCH_ENTRIES_MAX):
+            new, dropped = await in_thread(preview_chunk_changes, store, entries := backlog.next_batch())
+            self._stored_bytes = 0
+            if not await self._fetch(new, renews=True):
+                return False
+            await self._commit(store, entries)
+            await self._delete_orphans(store, dropped)
+        elif backlog.is_cut_off:
+            return False
+        if self._polled is not None and store.applied >= self._setup_index:
+            del self.progress.setups[:-1]
+        await self._repair(store)
+        if not await self._audit(store, may_begin=is_awake) and not backlog.changes:
+            await self._wait_for_poll()
+        return True
+
+    async def _commit(self, store: Store, entries: Sequence[Entry]) -> None:
+        def commit() -> None:
+            with self.files.locked():
+                store.apply(entries)
+                store.sync()
+
+        await self.save_progress()  # the entries may need its keys and its list of missing chunks
+        with trio.CancelScope(shield=True):  # a promotion must know which entries were applied
+            await in_thread(commit)
+            self.backlog.remove(len(entries))
+            await self._record_applied(store)
+        theirs = {one.index: one for one in self._polled.page.hashes} if self._polled else {}
+        if any(theirs.get(one.index, one) != one for one in store.hash_points):
+            raise Corrupt("SetHashWrong", "its metadata differs from the primary's")
+
+    async def _fetch(self, chunks: Sequence[ListedChunk], *, renews: bool = False) -> bool:
+        """Store the chunks of a new state. Return False if the primary has deleted one of them."""
+        faults = await self._content.ensure(chunks, renews=renews)
+        if (lost := [one for one, fault in faults.items() if fault == "lost"]) and not self.progress.missing:
+            self._lost_since = self._lost_since or trio.current_time()
+            if trio.current_time() < self._lost_since + LOST_AFTER_S:
+                raise Unavailable("NoGoodCopy", f"the primary cannot read the chunk {lost[0].hex()}")
+        self._lost_since = None
+        await self._record_missing(lost)
+        return len(lost) == len(faults)
+
+    async def _record_missing(self, ids: Sequence[bytes]) -> None:
+        if ids:
+            self.progress.missing.update(ids[: MISSING_MAX - len(self.progress.missing)])
+            await self.save_progress()
+
+    def _count_stored(self, size: int) -> None:
+        self._stored_bytes += size
+
+    async def _find_other_forms(self, ids: list[bytes]) -> list[ListedChunk]:
+        def read_older_database() -> list[ListedChunk]:
+            folder = self.files.current if self.files.current.exists() else self.files.previous
+            with suppress(TrilithError, OSError), open_snapshot(folder / DATA_FILE) as txn:
+                return referenced_chunks(LmdbReader(txn), ids)
+            return []
+
+        if self._store is not None and not self.is_copying:
+            return await self._store.read(referenced_chunks, ids)
+        async with self._saving:  # a process can open a database only once at a time
+            return [] if self.progress.is_damaged else await in_thread(read_older_database)
+
+    # ---- upkeep
+
+    async def save_progress(self) -> None:
+        async with self._saving:
+            if (encoded := self.progress.encode()) != self._saved:
+                await in_thread(self.files.write_progress, encoded)
+                self._saved = encoded
+
+    async def _record_own_disks(self) -> None:
+        """Record the disks that have the content, and begin an audit if one was replaced or has been down for long."""
+        progress, now_ms = self.progress, self._meta.state_time_ms
+        disks = {
+            one.disk_id
+            for one in disks_in_use(await self.admin.nodes.space.read())
+            if not is_disk_down_too_long(one, now_ms, self._timings.absent_after_s)
+        }
+        if not disks >= progress.disk_ids:
+            progress.has_lost_disk, progress.row_cursor = True, b""
+        if disks != progress.disk_ids:
+            progress.disk_ids = disks
+            await self.save_progress()
+
+    async def _repair(self, store: Store) -> None:
+        """Fetch the missing chunks again, and those that the daemons' scrubs have found damaged."""
+        if trio.current_time() < self._repaired_at + REPAIR_INTERVAL_S:
+            return
+        nodes, progress, self._repaired_at = self.admin.nodes, self.progress, trio.current_time()
+        for node in nodes.responding_daemons():
+            if (status := nodes.last_status(node)) and (ids := [one.chunk_id for one in status.bad + status.missing]):
+                await self._record_missing([*await self._content.ensure(await store.read(referenced_chunks, ids))])
+                there = await node.has_chunks(ids, deadline=disk_deadline(self.admin))
+                await self._content.delete([one for one, has in zip(ids, there, strict=True) if not has], [node])
+        if missing := sorted(progress.missing):
+            first = int(self._repaired_at / REPAIR_INTERVAL_S) * _RETRIED_MAX % len(missing)
+            ids = (missing[first:] + missing[:first])[:_RETRIED_MAX]
+            progress.missing -= {*ids} - {*await self._content.ensure(await store.read(referenced_chunks, ids))}
+            if len(progress.missing) < len(missing) == MISSING_MAX:
+                progress.has_lost_disk, progress.row_cursor = True, b""
+        self._stored_bytes = 0
+        await self.save_progress()
+
+    async def _audit(self, store: Store, *, may_begin: bool) -> bool:
+        """Compare one page of the rows or the files with the other side. Return whether there was one."""
+        progress, began = self.progress, trio.current_time()
+        nodes = self.admin.nodes.responding_daemons()
+        if not progress.disk_ids <= {one.disk_id for one in nodes}:
+            return False
+        if progress.row_cursor is not None:
+            page = await store.read(page_of_chunks, progress.row_cursor)
+            await self._record_missing([*await self._content.ensure(page.chunks)])
+            progress.row_cursor, progress.file_cursor, self._stored_bytes = page.cursor, b"", 0
+            progress.has_lost_disk &= page.cursor is not None
+        elif progress.file_cursor is not None:
+            pages = [
+                await one.list(progress.file_cursor, PAGE_CHUNKS, deadline=disk_deadline(self.admin)) for one in nodes
+            ]
+            await self._delete_orphans(store, sorted({one for ids, _ in pages for one in ids}))
+            progress.file_cursor = min((ids[-1] for ids, more in pages if more), default=None)
+        elif may_begin and not 0 <= time.time() - progress.audited_s < self._timings.chunk_scrub_s:
+            progress.row_cursor, progress.audited_s = b"", time.time()
+        else:
+            return False
+        if not (progress.has_lost_disk or self.backlog.changes):
+            await trio.sleep(min(POLL_S, 4 * (trio.current_time() - began)))  # leaves the drives mostly idle
+        return True
+
+    async def _delete_orphans(self, store: Store, ids: Sequence[bytes]) -> None:
+        if ids and not await in_thread(self.files.has_running_drill):
+            await self._content.delete(await store.read(files_without_row, ids))
+
+
+def _total_object_bytes(rows: Reader) -> int:
+    buckets = rows_with_prefix(rows, space_key(DEFAULT_SPACE, Kind.BUCKET))
+    return sum(bucket_usage(rows, decode_bucket(row)).bytes for _, row in buckets)

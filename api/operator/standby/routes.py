@@ -1,0 +1,88 @@
+"""Operator API routes that manage the standbys of a primary, and that promote a standby."""
+
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.core.operations.commits import commit
+from api.operator.process import ApiProcessState
+from api.operator.request import NO_STORE, request
+from api.operator.schema import NewStandby, Promotion, PromotionRequest, StandbyAdded, StandbyLimit, StandbyList
+from api.operator.standby.facts import read_standbys
+from api.operator.standby.protocol import TOKEN_PREFIX
+from api.operator.users import begin_request, read_body
+from api.protocols.origin.token import EdgeToken
+from api.runtime.openapi.operations import described
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.local.standby import is_standby, read_standby_record, write_standby_record
+from cluster.tasks import in_thread
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.standbys import AddStandby, LimitStandby, RemoveStandby
+from metaraft.protocol.standbys import hash_standby_secret
+
+
+def standbys_blueprint(
+    meta: MetaClient,
+    config: Config,
+    process: ApiProcessState,
+    new_token: Callable[[str, tuple[str, ...]], Awaitable[EdgeToken]],
+) -> Blueprint:
+    """Return the routes for standbys."""
+    blueprint = Blueprint("standbys", __name__)
+
+    @blueprint.get("/standbys")
+    @described(action="trilith:ReadStatus", returns=StandbyList)
+    async def list_standbys() -> ResponseReturnValue:
+        """List the standbys with their lag. A standby lists itself."""
+        calls = MetaCalls(meta, until=begin_request("admin:ListStandbys").deadline)
+        return jsonify(
+            StandbyList([process.standby.facts()] if process.standby else await read_standbys(calls))
+        ), NO_STORE
+
+    @blueprint.post("/standbys")
+    @described(body=NewStandby, returns=StandbyAdded, status=201)
+    async def add_standby() -> ResponseReturnValue:
+        """Register a standby, and return its token."""
+        call, body = begin_request("admin:AddStandby"), await read_body(NewStandby, config.limits)
+        call.notes.resource = f"/standbys/{body.name}"
+        token = await new_token(body.name, body.urls)
+        await commit(meta, AddStandby(body.name, hash_standby_secret(token.secret), body.bytes_per_s), call)
+        return jsonify(StandbyAdded(body.name, token.to_text(TOKEN_PREFIX), token.origins)), 201, NO_STORE
+
+    @blueprint.put("/standbys/<name:name>")
+    @described(body=StandbyLimit)
+    async def limit_standby(name: str) -> ResponseReturnValue:
+        """Set the bandwidth limit of a standby."""
+        call, body = begin_request("admin:LimitStandby"), await read_body(StandbyLimit, config.limits)
+        await commit(meta, LimitStandby(name, body.bytes_per_s), call)
+        return "", 204
+
+    @blueprint.delete("/standbys/<name:name>")
+    @described(query=("unfence",))
+    async def remove_standby(name: str) -> ResponseReturnValue:
+        """Remove a standby, and revoke its credential. On that standby after its promotion, stop calling the old
+        primary."""
+        call, record = begin_request("admin:RemoveStandby", "unfence"), read_standby_record(config.base)
+        if record and process.unfenced and process.unfenced[0] == name:
+            await in_thread(write_standby_record, config.base, replace(record, stage="done"))
+        else:
+            command = RemoveStandby(name, request.parameters("unfence").get("unfence") == "true")
+            await commit(meta, command, call, call.idempotency_key("RemoveStandby", "", "", name))
+        return "", 204
+
+    @blueprint.post("/promotion")
+    @described(body=PromotionRequest, returns=Promotion)
+    async def promote_standby() -> ResponseReturnValue:
+        """Promote this standby. Repeat the request until `is_done` is true. The server then restarts as the primary."""
+        begin_request("admin:PromoteStandby")
+        body = await read_body(PromotionRequest, config.limits)
+        if process.standby is not None:
+            return jsonify(await process.standby.promote(force=body.force, plan=body.plan)), NO_STORE
+        if is_standby(config.base):
+            raise Unavailable("NotReady", "the standby is still starting")
+        raise Refused("NotAStandby", "this cluster is not a standby; it may have been promoted already")
+
+    return blueprint

@@ -1,0 +1,71 @@
+"""The status section for standbys, at the primary and at a standby itself."""
+
+from api.operator.schema import StandbyFacts
+from api.operator.standby.facts import read_standbys
+from api.operator.status.report import SectionReport, StatusInputs
+from api.runtime.http.counters import MetricDefinition
+from cluster.text import human_bytes, plural
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import SpaceInfo
+
+SECTIONS_SILENT_ON_STANDBY = ("protection", "layout", "backups", "mirrors", "codings", "classes")
+"""The sections that would describe the standby's own cluster, which has no objects."""
+
+_STANDBYS: tuple[MetricDefinition[StandbyFacts], ...] = (
+    ("trilith_standby_current", "1 if the standby is intact and follows closely.", lambda one: one.state == "current"),
+    ("trilith_standby_lag_seconds", "Age of the newest state that the standby has.", lambda one: one.lag_s),
+    ("trilith_standby_lag_bytes", "Bytes that the standby knows it has yet to fetch.", lambda one: one.lag_bytes),
+    ("trilith_standby_missing_chunks", "Chunks that the primary could not supply.", lambda one: one.missing_chunks),
+    ("trilith_standby_received_bytes_total", "Bytes that this standby has received.", lambda one: one.received_bytes),
+)
+
+
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
+    """Report the lag and the problems of the standbys, and whether another site has replaced this one."""
+    facts = survey.facts
+    if facts.role == "standby":
+        if not facts.standbys:
+            report.add("degraded", "this standby is starting", progress=True)
+    elif space.fenced_by:
+        facts.role = "replaced"
+        advice = (
+            "finish its promotion if necessary. To make this site its standby, run `trilith standby add NAME` there"
+        )
+        report.add(
+            "unavailable", f"the standby {space.fenced_by} has replaced this site, which serves no clients: {advice}"
+        )
+    elif space.standbys:
+        facts.standbys = await read_standbys(MetaCalls(survey.meta, until=survey.calls.deadline()))
+    facts.standbys = facts.standbys or []
+    for one in facts.standbys:
+        _report_standby(one, report)
+    if survey.unfenced:
+        name, url = survey.unfenced
+        text = f"the old primary is not fenced yet: it may serve clients until this site reaches {url}"
+        report.add("advice", f"{text}. If it is gone for good, `trilith standby remove {name}` ends the attempts")
+    report.add_metrics(_STANDBYS, facts.standbys, standby="name")
+
+
+def _report_standby(one: StandbyFacts, report: SectionReport) -> None:
+    who = f"the standby {one.name}"
+    has = f"it has all changes up to {one.complete_until}" if one.complete_until else "it has no complete copy"
+    match one.state:
+        case "new":
+            report.add("degraded", f"{who} has never connected: start it with its token, or remove it")
+        case "connecting":
+            report.add("degraded", f"{who} is connecting", progress=True)
+        case "silent":
+            cause = one.problem if one.primary else "start it, or remove it"
+            report.add("degraded", f"{who} has no contact with the primary: {has}; {cause}".removesuffix("; "))
+        case "failing":
+            report.add("degraded", f"{who} has a problem: {one.problem}; {has}")
+        case "incomplete":
+            lost = f"the primary cannot supply {plural(one.missing_chunks, 'chunk')}"
+            report.add("degraded", f"{who} lacks content: {lost}; `trilith check` at the primary lists the objects")
+        case "copying":
+            left = f"about {human_bytes(one.lag_bytes or 0)} are left"
+            report.add("degraded", f"{who} is copying the primary: {left}; {has}", progress=True)
+        case "behind":
+            report.add("degraded", f"{who} is behind: {has}; check the link and its bandwidth limit")
+        case _:
+            report.add("fact", f"{who} is current")
