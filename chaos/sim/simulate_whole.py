@@ -72,6 +72,9 @@ host returns with empty drives."""
 CALENDAR_DAYS = {"year": 365, "weeks": 42}
 """The choices that replace all others with the scenario of `chaos.sim.whole.year`, and their lengths."""
 
+PROMOTIONS = FORCED_PROMOTION, PLANNED_PROMOTION = "forced-promotion", "planned-promotion"
+"""The names of the choices with which a standby follows the cluster, and is promoted (`chaos.sim.whole.standby`)."""
+
 _NEED_FOUR_DRIVES = frozenset(
     {
         "damaged-page",
@@ -84,6 +87,7 @@ _NEED_FIXED_DRIVES = frozenset({"older-copy", "forked-copy", "damaged-page", "co
 CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
 CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,), HARD_DRIVES: LAYOUTS}
 CHOICES |= dict.fromkeys(CALENDAR_DAYS, (ONE_FOLDER,))
+CHOICES |= dict.fromkeys(PROMOTIONS, LAYOUTS)
 
 
 class SeedPlan(NamedTuple):
@@ -93,6 +97,7 @@ class SeedPlan(NamedTuple):
     faults: list[str]
     features: list[str]
     disasters: list[str]
+    promotion: str = ""
 
     @property
     def needs_redundancy(self) -> bool:
@@ -100,7 +105,7 @@ class SeedPlan(NamedTuple):
         return not (_NEED_FOUR_DRIVES | {WRONG_REMOVAL}).isdisjoint([*self.faults, *self.features])
 
     def __str__(self) -> str:
-        return " ".join([self.layout, *self.faults, *self.features, *self.disasters])
+        return " ".join([self.layout, *self.faults, *self.features, *self.disasters, self.promotion]).rstrip()
 
 
 class SeedRequest(msgspec.Struct, frozen=True):
@@ -127,13 +132,17 @@ class SeedRequest(msgspec.Struct, frozen=True):
     def plan(self) -> SeedPlan:
         """Return the plan of this seed. The seed picks a cluster layout that fits the user's `choices`.
 
-        The seed also picks the faults, features and disasters, unless the `choices` name anything other than a layout
-        and the kind, sizes or changes of the drives. Raises ValueError if the `choices` cannot be combined.
+        The seed also picks the faults, features and disasters, unless the `choices` name anything other than a layout,
+        a promotion and the kind, sizes or changes of the drives. Raises ValueError if the `choices` cannot be combined.
         """
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
         drives = [name for name in _DRIVE_CHOICES if name in self.choices]
-        if not layouts or len(DISASTERS.keys() & self.choices) > 1 or _excluded_by(drives).intersection(self.choices):
+        if (
+            not layouts
+            or len({*DISASTERS, *PROMOTIONS}.intersection(self.choices)) > 1
+            or _excluded_by(drives).intersection(self.choices)
+        ):
             raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
         layout = layouts[self.seed % len(layouts)]
         if self.days:
@@ -142,7 +151,7 @@ class SeedRequest(msgspec.Struct, frozen=True):
             return SeedPlan(layout, [*names], [], [])
 
         def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
-            if {*self.choices} - {layout, HARD_DRIVES, *_DRIVE_CHOICES}:
+            if {*self.choices} - {layout, *PROMOTIONS, HARD_DRIVES, *_DRIVE_CHOICES}:
                 return [name for name in table if name in self.choices]
             return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
 
@@ -160,7 +169,10 @@ class SeedRequest(msgspec.Struct, frozen=True):
             faults.append(REST)
         if HARD_DRIVES in self.choices or (not self.choices and rng.random() < 0.5):
             faults.append(HARD_DRIVES)
-        return SeedPlan(layout, faults, features, disasters)
+        promotion = next((one for one in PROMOTIONS if one in self.choices), "")
+        if not self.choices and rng.random() < 0.25:
+            promotion = FORCED_PROMOTION if disasters or REST in faults else rng.choice(PROMOTIONS)
+        return SeedPlan(layout, faults, features, [] if promotion in self.choices else disasters, promotion)
 
     @property
     def command(self) -> str:

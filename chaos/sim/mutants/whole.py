@@ -4,6 +4,7 @@ that its seeds must use."""
 import copy
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -14,6 +15,9 @@ from api.core.data.stripe_sources import DecodingWindow
 from api.host.backup import metadata_rows, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
+from api.operator.standby.follower import Follower
+from api.operator.standby.promotion import RunningStandby
+from api.operator.standby.protocol import Fence
 from api.operator.status import causes
 from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S, do_nothing
@@ -29,6 +33,7 @@ from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from chunkd.store.writer import FileWriter
 from cluster.disk import Disk
+from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES
 from metaraft.direct import reader
 from metaraft.direct.unapplied_keys import UnappliedKeys
@@ -38,6 +43,7 @@ from metaraft.mirror.writer import MirrorWriter
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.locks import Retention
+from metaraft.raft.log import Entry
 from metaraft.raft.messages import VoteResponse
 from metaraft.rows.tree import GapVerifier
 from metaraft.server.peer_histories import PeerHistories
@@ -325,3 +331,28 @@ def _(original: Any, self: BackupRecord, now_ms: int) -> bool:
 def _(original: Any, self: Scrub, now: float) -> None:
     """a restart forgets the part of the scrub that was due"""
     self.pace.advance(now, self._store.count)
+
+
+@_whole_product_mutant(
+    "commits before the content", Follower, "_fetch", "the standby", "one-folder pause forced-promotion"
+)
+async def _(original: Any, self: Any, chunks: Any, *, renews: bool = False) -> Any:
+    """a standby applies log entries without their chunks, and leaves those to its next audit"""
+    return renews or await original(self, chunks)
+
+
+@_whole_product_mutant(
+    "drops a replayed entry", Follower, "_commit", "the standby", "one-folder pause forced-promotion"
+)
+async def _(original: Any, self: Any, store: Any, entries: Any) -> Any:
+    """a standby skips the commands of the last entry of each batch, and does not compare its rows with the primary's"""
+    with suppress(Corrupt):
+        await original(self, store, [*entries[:-1], Entry(entries[-1].index, entries[-1].term, b"")])
+
+
+@_whole_product_mutant(
+    "promotes without draining", RunningStandby, "_fence_and_drain", "the standby", "one-folder pause planned-promotion"
+)
+async def _(_original: Any, self: Any) -> Any:
+    """a planned promotion fences the primary, but does not wait for its last writes"""
+    return await self._follower.link.call(Fence(), int)

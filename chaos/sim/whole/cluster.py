@@ -137,11 +137,11 @@ class Cluster:
         self._timings["absent_after_s"] = rng.choice((5.0, 900.0))
         self._clock = ClockConfig()
         hosts, drives = {ONE_FOLDER: (1, 1), FOUR_DRIVES: (1, 4), THREE_HOSTS: (3, rng.choice((1, 1, 2)))}[layout]
-        self.servers = [self._new_server(number, drives) for number in range(1, hosts + 1)]
+        self.servers = [self.new_server(number, drives) for number in range(1, hosts + 1)]
         self.directory = self.servers[0].folder
         self.meta: Any = _OnServerMetadataClient(self.servers[0])
 
-    def _new_server(self, number: int, drives: int) -> Server:
+    def new_server(self, number: int, drives: int) -> Server:
         host = NETWORK.hosts[f"192.0.2.{number}"] = Host(f"host-{number}", f"192.0.2.{number}")
         return Server(host, [self.new_drive(host, name) for name in "abcd"[:drives]], self.new_drive(host, "run"))
 

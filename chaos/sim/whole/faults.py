@@ -479,7 +479,9 @@ class Faults:
         self._record_fault(kind, f"{', '.join(f'{one.name} to {other.name}' for one, other in links)} for {seconds} s")
         NETWORK.delays_s |= dict.fromkeys(links, delay_s)
         WORLD.sleep(seconds)
-        NETWORK.delays_s = {link: other for link, other in NETWORK.delays_s.items() if other != delay_s}
+        NETWORK.delays_s = {
+            link: other for link, other in NETWORK.delays_s.items() if other != delay_s or link not in links
+        }
 
 
 def _wait_for_drive_activity(drive: Drive, timeout_s: float) -> None:

@@ -14,6 +14,7 @@ The message of a violation begins with the name of its check:
     removal           the server removes a drive that should stay
     votes             a member forgot a vote that it had sent
     disaster          a backup, its restore or a recovery failed
+    standby           a promoted standby has a state that the primary never had, or lacks content or a write
     progress          the seed does not finish
 
 `chaos.sim.whole.year` has a scenario with additional checks.
@@ -72,6 +73,7 @@ from chaos.sim.whole.cluster import DRIVE_SIZES_GIB, SIMILAR_SIZES_GIB, Cluster
 from chaos.sim.whole.faults import Faults
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
 from chaos.sim.whole.loss_claims import LossClaimChecker
+from chaos.sim.whole.standby import StandbySite
 from chaos.sim.whole.transcript import Transcript
 from chaos.sim.whole.year import DAY_S, Year
 from cluster.process import raise_open_files_limit
@@ -171,7 +173,7 @@ async def _run_plan_with_services(cluster: Cluster, plan: SeedPlan, seconds: flo
 async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, services: trio.Nursery) -> None:
     transcript, kept = cluster.transcript, DurableObjectsClient(cluster)
     faults, claims = Faults(cluster, plan.faults, kept), LossClaimChecker(cluster, kept)
-    accesses = cluster.accesses()
+    accesses, standby = cluster.accesses(), StandbySite(cluster, kept, plan.promotion)
     dialect, is_large = WORLD.random.choice((S3Dialect, S3Dialect, RestDialect)), "large" in plan.features
     load = ClientLoad(
         *accesses, clients=3, keys=3, seed=cluster.seed, bucket="load", large=is_large, mix=FULL_MIX, dialect=dialect
@@ -189,6 +191,7 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     features = {name: await _prepare_feature(cluster, name, services) for name in plan.features if name != "large"}
     clients = [*features.values()]
     clients += [(partial(load.run, INTERVAL_S), load.read_back_all_keys), (partial(kept.run, INTERVAL_S), kept.check)]
+    await standby.start(services, seconds)
     async with trio.open_nursery() as nursery:
         for work, _ in clients:
             nursery.start_soon(work)
@@ -204,6 +207,7 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     transcript.counts["acknowledged writes"] = load.progress.acknowledged_write_count + len(kept.bodies)
     _check_linearizability(cluster, load)
     await _wait_until_cluster_healed(cluster, kept, faults)
+    await standby.wait_for_forced_promotion()
     if {GROWTH, REMOVAL, UNEQUAL_DRIVES}.intersection(plan.faults) and claims.has_promised_to_survive_drive_loss:
         # The cluster status has reported that the cluster survives the loss of any drive, so this empties a drive to
         # test that claim.
@@ -225,6 +229,7 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
         for _, check in (features[one] for one in _FEATURES_CHECKED_AFTER_DISASTER if one in features):
             await check()
     _check_linearizability(cluster, load)
+    await standby.promote_as_planned()
 
 
 async def _start_cluster(cluster: Cluster, plan: SeedPlan, faults: Faults) -> None:

@@ -10,6 +10,7 @@ LAST_SEEDS = {
     "believes the wall clock": 1,
     "blames others for its sync": 2,
     "bypasses compliance": 1,
+    "commits before the content": 1,
     "changes members twice at once": 1,
     "client denies the uncertain": 1,
     "commits again without renewal": 2,

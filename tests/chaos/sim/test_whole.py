@@ -80,6 +80,16 @@ def test_the_status_is_checked_against_unequal_drives_that_change(change):
     assert result.counts["checked claims: ok, survives the loss of a drive"]
 
 
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("promotion", ["forced-promotion", "planned-promotion"])
+def test_a_standby_is_promoted_after_power_cuts_and_a_seed_repeats_exactly(promotion):
+    request = SeedRequest(1005, choices=(ONE_FOLDER, "power-cut", "encrypted", promotion))
+    (_, first), (_, again) = simulate([request, request])
+    assert not first.broken, first.describe(request)
+    assert first.counts["objects read after a promotion"]
+    assert first.digest == again.digest
+
+
 @pytest.mark.long
 @pytest.mark.seeded
 @pytest.mark.sample(every=7, rest="soak")
