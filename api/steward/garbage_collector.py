@@ -39,6 +39,7 @@ can add a holder to it.
 
 import math
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -101,6 +102,8 @@ class GarbageCollector:
         timings: Timings,
         chunks_to_keep: ChunksToKeep | None = None,
     ) -> None:
+        self.on_released: Callable[[], object] = lambda: None
+        """Called after a round that has released chunk references."""
         self._chunks_to_keep = chunks_to_keep
         self._kept = b""
         self._ignores_standbys = False
@@ -152,6 +155,8 @@ class GarbageCollector:
                 await self.run_round(epoch, tally)
                 self._began = now
             finally:
+                if tally.references:
+                    self.on_released()
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
         elif self._skipped.failed:

@@ -190,6 +190,7 @@ async def run_maintenance_workers(
     reconciler = Reconciler(
         meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.schedule_replica_deletion, is_shared=True
     )
+    garbage.on_released = reconciler.record_released_references
     conversion = BucketConversion(meta, nodes, timings, reconciler.schedule_check_of_all_chunks)
     expiration = Expiration(meta, timings, lambda: nodes.space.level)
     deliveries = NotificationDelivery(

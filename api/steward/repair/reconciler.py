@@ -138,11 +138,18 @@ class Reconciler:
         self._scan_start_revision = 0  # the revision at which the last replica scan began
         self._check_soon = False
         self._triggers = ReplicaScanTriggers()
+        self._lacks_only_disks = False  # all disks work, but they are too few for some chunks
         self._reporting = trio.Lock()
 
     def schedule_check_of_all_chunks(self) -> None:
         """Schedule a check of all chunks, because some require a different number of replicas or are lost."""
         self._check_soon = True
+
+    def record_released_references(self) -> None:
+        """Record that chunks have lost references. Chunks that repair cannot complete may be among them, such as the
+        stripes that a rewrite has replaced after the removal of a disk."""
+        if self._lacks_only_disks:
+            self._triggers.record_obstacle_may_be_gone()
 
     def workers(self, epoch: int) -> list[Worker]:
         self._triggers = ReplicaScanTriggers()
@@ -557,6 +564,8 @@ class Reconciler:
         return found
 
     async def _store_scan_result(self, found: ScanTally, disks: DiskSet) -> None:
+        has_other_cause = found.missing or found.lost or found.unanswered or disks.absent
+        self._lacks_only_disks = found.under_replicated > 0 and not has_other_cause
         if found.under_replicated or not self._unanswered:
             await self._report_under_replicated(found)
         await self._progress.save(

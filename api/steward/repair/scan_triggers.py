@@ -12,6 +12,7 @@ Such a replica scan finds the under-replicated chunks that no daemon or writer h
 | a replica scan was interrupted | always |
 | a reported chunk could not be restored | unless under-replication is already known: scans then repeat anyway |
 | a disk accepts chunks again | if chunks are under-replicated |
+| garbage collection releases references | if some chunks need more disks than there are |
 
 A replica scan reads all chunk rows, so one scan covers all events before it. The next scan waits for `SLEEP_PER_STEP`
 times the duration of the last, so that a flapping daemon does not keep the steward scanning.
@@ -49,7 +50,7 @@ class ReplicaScanTriggers:
         self._loading: set[bytes] = set()
         self._writable: set[bytes] = set()
         self._changed = False
-        self._is_writable_again = False
+        self._may_obstacle_be_gone = False
         self._has_unrepaired = False
         self.unrepaired_count = 0
         self._unfinished = False
@@ -65,7 +66,7 @@ class ReplicaScanTriggers:
                 self._record_daemon_change(status)
         self._unwritable = (self._unwritable | {status.disk_id for status in statuses}) - able
         self._loading = {status.disk_id for status in statuses if status.loading}
-        self._is_writable_again |= not able <= self._writable
+        self._may_obstacle_be_gone |= not able <= self._writable
         self._daemons, self._writable = daemons, able
 
     def _record_daemon_change(self, status: NodeStatus) -> None:
@@ -91,9 +92,13 @@ class ReplicaScanTriggers:
         # twice.
         self.unrepaired_count = max(self.unrepaired_count, under_replicated)
 
+    def record_obstacle_may_be_gone(self) -> None:
+        """Request another replica scan if the last one has left work."""
+        self._may_obstacle_be_gone = True
+
     def record_scan_started(self) -> None:
         """Record that a full replica scan has started, which covers all earlier events."""
-        self._changed = self._is_writable_again = self._has_unrepaired = False
+        self._changed = self._may_obstacle_be_gone = self._has_unrepaired = False
         self.unrepaired_count = 0
         self._unfinished = True
         self._at_begin = self._daemons
@@ -144,6 +149,6 @@ class ReplicaScanTriggers:
     def is_due(self, now: float, *, known_under_replicated: bool) -> bool:
         """Return whether a replica scan is due. `known_under_replicated` is true if the last scan found work that is
         not finished."""
-        wanted = self._is_writable_again if known_under_replicated else self._has_unrepaired
+        wanted = self._may_obstacle_be_gone if known_under_replicated else self._has_unrepaired
         has_returned = bool(self._returned or self._disks_in_scan)
         return (wanted or has_returned or self._changed or self._unfinished) and now >= self._not_before
