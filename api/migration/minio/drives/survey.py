@@ -150,7 +150,11 @@ class DriveScanResult:
 
     def estimate_import_s(self, *, on_hard_drives: bool) -> float:
         """Estimate the duration of the import for one kind of drive."""
-        objects_s = self.objects * (_HDD_S_PER_OBJECT if on_hard_drives else _IMPORT_S_PER_OBJECT)
+        # Each part of a large object has a file and syncs of its own, which cost a hard drive as much as an object.
+        parts = sum(totals.parts for kind, totals in self.contents.items() if kind.size_class == "large")
+        objects_s = (
+            (self.objects + parts) * _HDD_S_PER_OBJECT if on_hard_drives else self.objects * _IMPORT_S_PER_OBJECT
+        )
         return (
             max(objects_s, _PASSES * self.took_s if self.took_s >= _MEASURED_SCAN_S_MIN else 0)
             + self.bytes * (_HDD_S_PER_BYTE if on_hard_drives else _IMPORT_S_PER_BYTE)
