@@ -12,6 +12,7 @@ from api.steward import backups as steward
 from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
+from cluster.host_files import BACKUP_FOLDER
 from cluster.limits import MIB
 from tests.api.chunk_daemons import replace_put
 from tests.api.host.backup.site import flip
@@ -38,9 +39,9 @@ def lose_all_chunks(site):
 def block_removals(site, folder):
     """Another machine reads the backup while a run ends. Returns its lock."""
     locks.ACQUIRE_TIMEOUT_S = 1
-    FolderStore(folder / steward.ROOT).write(name := "locks/shared-0-1-1-0", [b"held"])
+    FolderStore(folder / BACKUP_FOLDER).write(name := "locks/shared-0-1-1-0", [b"held"])
     site.run("backup", "add", folder, "--full", "--keep=1", code=8)
-    return folder / steward.ROOT / name
+    return folder / BACKUP_FOLDER / name
 
 
 @repairs("backups", "has failed", "backup add")
@@ -141,7 +142,7 @@ def test_a_schedule_repeats_a_removal_without_an_additional_run():
 def test_a_schedule_frees_space_on_a_full_destination():
     def write_if_free_space(store, name, pieces, write=FolderStore.write):
         if name.startswith("states/") and len([*store.files("runs")]) == 2:
-            raise OSError(errno.ENOSPC, "No space left on device", str(folder / steward.ROOT))
+            raise OSError(errno.ENOSPC, "No space left on device", str(folder / BACKUP_FOLDER))
         write(store, name, pieces)
 
     (site := Site()).start()
