@@ -21,6 +21,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from cluster.config import Config
 from cluster.errors import Unavailable
+from cluster.fairness import drive_stalled_at
+from cluster.limits import DRIVE_WAIT_S
 
 _THREADS_MAX = 4
 
@@ -35,18 +37,29 @@ class SpoolFolder:
         self.path = path
         self.limits = config.limits
         self.failed_at = -inf
-        self._timeout_s = config.timings.transfer_idle_s
+        self._timings = config.timings
         self._threads = trio.CapacityLimiter(_THREADS_MAX)
 
     def maybe_start_spool(self) -> "Spool | None":
         """Return an empty spool, or None if the drive has recently refused a write."""
         return Spool(self) if trio.current_time() >= self.failed_at + _BACKOFF_S else None
 
-    async def run_in_thread[*A, T](self, work: Callable[[*A], T], *arguments: *A) -> T:
+    @property
+    def write_timeout_s(self) -> float:
+        """How long a write may take before the upload uses memory instead. It is short while any drive is stalled."""
+        is_stalled = trio.current_time() < drive_stalled_at.get() + _BACKOFF_S
+        return self._timings.slow_replica_s if is_stalled else self._timings.transfer_idle_s
+
+    async def run_in_thread[*A, T](self, timeout_s: float, work: Callable[[*A], T], *arguments: *A) -> T:
         """Run a file operation. Raises OSError if it fails or the drive hangs."""
-        with trio.move_on_after(self._timeout_s):
+        with trio.move_on_after(timeout_s):
             return await trio.to_thread.run_sync(work, *arguments, limiter=self._threads, abandon_on_cancel=True)
         raise TimeoutError("the drive does not respond")
+
+
+def _close_in_thread(fd: int) -> None:
+    """Close an unnamed file in the background, because freeing its blocks waits for the drive."""
+    trio.lowlevel.start_thread_soon(lambda: os.close(fd), lambda _outcome: None)
 
 
 class _UnnamedFile:
@@ -66,7 +79,7 @@ class _UnnamedFile:
 
             with tempfile.TemporaryFile(dir=self._folder.path, buffering=0) as file:
                 self._fd = os.dup(file.fileno())
-            weakref.finalize(self, os.close, self._fd)
+            weakref.finalize(self, _close_in_thread, self._fd).atexit = False
         return os.pwrite(self._fd, data, offset) == len(data)
 
     def read(self, length: int, offset: int) -> bytes:
@@ -90,7 +103,7 @@ class Spool:
         """Append bytes, and return whether the drive accepted them. After a refusal, the spool can only be read."""
         self.waited_s += trio.current_time() - self._appended_at
         try:
-            is_written = await self._folder.run_in_thread(self._write, data, self.size)
+            is_written = await self._folder.run_in_thread(self._folder.write_timeout_s, self._write, data, self.size)
         except OSError:
             is_written = False
         self._appended_at = trio.current_time()
@@ -111,7 +124,9 @@ class Spool:
         """
         length = min(most, self.size)
         try:
-            data = self._decryptor.update(await self._folder.run_in_thread(self._file.read, length, self._offset))
+            data = self._decryptor.update(
+                await self._folder.run_in_thread(DRIVE_WAIT_S, self._file.read, length, self._offset)
+            )
         except OSError as error:
             raise _lost_error(str(error)) from error
         self.size -= length

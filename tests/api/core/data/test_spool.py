@@ -11,7 +11,8 @@ import trio
 from api.core.data import receiver, spool
 from api.core.data.buffers import SMALL_BYTES
 from cluster.errors import Unavailable
-from cluster.limits import CHUNK_BYTES, MIB, Limits
+from cluster.fairness import drive_stalled_at
+from cluster.limits import CHUNK_BYTES, DRIVE_WAIT_S, MIB, Limits
 from tests.api.chunk_daemons import all_returned, packets, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -100,3 +101,17 @@ async def test_a_corrupt_spool_fails_the_upload(tmp_path, monkeypatch):
     async with scarce_memory(tmp_path) as w:
         with pytest.raises(Unavailable, match="the file is corrupt"):
             await w.store_body(packets(random_bytes(100_000)), 100_000)
+
+
+async def test_a_stalled_drive_sends_an_upload_to_memory_soon_and_is_awaited_for_reading(tmp_path, monkeypatch):
+    data, timeouts_s, run = random_bytes(100_000), {}, spool.SpoolFolder.run_in_thread
+
+    def record_timeout(folder, timeout_s, work, *arguments):
+        timeouts_s[work.__name__] = timeout_s
+        return run(folder, timeout_s, work, *arguments)
+
+    monkeypatch.setattr(spool.SpoolFolder, "run_in_thread", record_timeout)
+    async with scarce_memory(tmp_path) as w:
+        drive_stalled_at.set(math.inf)
+        assert await w.fetch(await w.store(data)) == data
+        assert timeouts_s == {"_write": w.config.timings.slow_replica_s, "read": DRIVE_WAIT_S}
