@@ -299,6 +299,12 @@ def test_a_primary_serves_again_if_its_operator_gives_up_the_promoted_standby(si
     site.put("k")
 
 
+def test_two_promotions_at_once_both_succeed(site):
+    _, second = start_pair(site)
+    for running in [second.begin("standby", "promote", "--yes") for _ in range(2)]:
+        assert "this site is the primary" in running.finish()
+
+
 def test_a_standby_keeps_its_state_if_the_primary_returns_from_an_older_copy(site):
     first, second = start_pair(site)
     with site.stopped():

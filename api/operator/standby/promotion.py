@@ -71,6 +71,7 @@ class RunningStandby:
     def __init__(self, config: Config, follower: Follower) -> None:
         self._config = config
         self._follower = follower
+        self._finishing = trio.Lock()  # the request of a killed command may still be running
         self._fence: tuple[int, float] | None = None  # an index that covers the fence, and the time of the fence
 
     def facts(self) -> StandbyFacts:
@@ -104,7 +105,8 @@ class RunningStandby:
         with trio.CancelScope(shield=True):
             await follower.stop()
             try:
-                await in_thread(record_stage, self._config, follower.record, "promoting")
+                async with self._finishing:
+                    await in_thread(record_stage, self._config, follower.record, "promoting")
             finally:  # after an error, the restart continues following
                 _restart_server(self._config)
         return replace(self._describe(is_done=True), is_lossless=is_drained)
