@@ -192,6 +192,8 @@ class Repair:
         self._disks_version = 0
         self._reading = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(CALLS_PER_DISK))
         self._writing = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(CALLS_PER_DISK))
+        # Small fragments may have more calls, because the puts that wait at a disk share their syncs.
+        self._writing_small = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(2 * CALLS_PER_DISK))
         self._small_stripes = trio.CapacityLimiter(DECODED_MIN)
         self._large_stripes = trio.CapacityLimiter(DECODED_MIN)
 
@@ -403,7 +405,7 @@ class Repair:
             fragments = await decode_fragments(task.stripe, run.disks, self._timings, failures.sources, task.targets)
             for index, fragment in fragments.items():
                 for target in [disk_id for disk_id in task.targets[index] if disk_id not in failures.targets]:
-                    async with self._writing[target]:
+                    async with (self._writing_small if stripe.size <= SMALL_STRIPE_BYTES else self._writing)[target]:
                         await self._put_fragment(stripe.fragments[index], fragment, run.disks[target], run)
 
     async def _put_fragment(self, file: ListedChunk, fragment: Fragment, node: ChunkClient, run: _RepairRun) -> None:
