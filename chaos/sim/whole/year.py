@@ -27,6 +27,7 @@ import msgspec
 import trio
 
 from api.runtime.http.timestamps import iso_time
+from api.steward.catch_up import first_full_round_s
 from chaos.harness.http_client import Connection, Response
 from chaos.sim.machine.files import DRIVES
 from chaos.sim.machine.programs import boot
@@ -126,12 +127,13 @@ class Year:
             await self._check_status()
             for drive in DRIVES.values():  # the kernel writes its caches back during the idle hours
                 await trio.to_thread.run_sync(drive.sync, None)
+            # A power cut may bring a deleted file back. The minutes in which the server searches for such orphans
+            # cannot be skipped, because that search must follow a round of garbage collection.
+            if any(one.kind == "content" and _true_s() > one.ends_s + 2.5 * DAY_S for one in progress.periods):
+                WORLD.now = self._server.host.booted_at + first_full_round_s(Timings()) + 60
+                await trio.sleep(220)
             WORLD.now += 14 * HOUR_S
-            # A power cut may bring a deleted file back, and the search for such orphans takes some minutes to start.
-            is_waiting = any(
-                one.kind == "content" and _true_s() > one.ends_s + 3 * DAY_S for one in self._progress.periods
-            )
-            await trio.sleep(220 if is_waiting else 35)
+            await trio.sleep(35)
             await self._check_periods(is_clock_right=True)
             await trio.to_thread.run_sync(self._switch_off)
             progress.days_done += 1
