@@ -112,6 +112,7 @@ from api.runtime.server.request_log import request_ids
 from api.steward.replication.examination import check_target_for_rule, probe_target_features
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
+from cluster.limits import Limits
 from cluster.memory import memory_budget
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
@@ -234,6 +235,11 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
     )
 
 
+def _object_port_limits(config: Config) -> Limits:
+    has_tls = any(one.tls_cert for one in config.api)
+    return memory_budget.https_port_limits(config.limits) if has_tls else config.limits
+
+
 def _add_object_port(
     data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes
 ) -> ObjectPortComponents:
@@ -335,7 +341,10 @@ def _add_object_port(
             logins.with_failed_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options
         )
 
-    connections, limit = Connections(limits, router.error), AdaptiveRequestLimit(limits, config.timings)
+    connections, limit = (
+        Connections(_object_port_limits(config), router.error),
+        AdaptiveRequestLimit(limits, config.timings),
+    )
     connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_request_count + edges.waiting
     request_slots = RequestSlots(
         limits,
@@ -440,9 +449,10 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         return is_console_path(request.path) or await metrics.has_valid_token(request)
 
     app = operator_app(authenticator, administrators, blueprints, ROUTE_PREFIXES, is_exempt)
-    request_slots = RequestSlots(config.limits, rates=parts.rates)
+    limits = memory_budget.operator_port_limits(config.limits)
+    request_slots = RequestSlots(limits, rates=parts.rates)
     port = parts.new_port(_with_server_wide_options(app.handle), operator_port_error_response, places=request_slots)
-    connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
+    connections = Connections(limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return ApiComponents(
         **vars(parts),

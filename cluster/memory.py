@@ -10,6 +10,8 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from cluster import machine
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits, Timings
 
@@ -145,6 +147,19 @@ class MemoryBudget:
     def connections_max(self, limits: Limits) -> int:
         automatic = 512 + self.count_fitting_in_budget(256 * KIB, 4096 - 512, 128)
         return _configured_or_automatic(limits.connections_max, automatic)
+
+    def https_port_limits(self, limits: Limits) -> Limits:
+        """Return the limits of an object port with TLS, whose connections need more than twice the memory."""
+        automatic = self.count_fitting_in_budget(128 * KIB, self.connections_max(limits), 320)
+        return replace(limits, connections_max=_configured_or_automatic(limits.connections_max, automatic))
+
+    def operator_port_limits(self, limits: Limits) -> Limits:
+        """Return the limits of the operator port. A small budget cannot hold a crowd on both ports."""
+        most = self.count_fitting_in_budget(512 * KIB, usual := self.connections_max(limits), 64)
+        if most >= usual:
+            return limits
+        requests_max = min(limits.requests_in_flight_max, most * 3 // 4)  # leaves connections for health checks
+        return replace(limits, connections_max=most, requests_in_flight_max=requests_max)
 
     def zips_max(self, limits: Limits) -> int:
         return _configured_or_automatic(limits.zips_max, self.count_fitting_in_budget(128 * MIB, 8, 2))

@@ -49,3 +49,18 @@ def test_the_manual_has_the_lowest_limits():
         "on one machine": roles(3, 3),
     }.items():
         assert f"{layout} | {minimum_memory_limit_bytes(host) // MIB} MiB |" in page
+
+
+def test_a_small_budget_leaves_the_operator_port_few_connections_and_fewer_requests():
+    budget = MemoryBudget()
+    assert budget.operator_port_limits(Limits()) == Limits()
+    budget.own_bytes = 48 * MIB
+    assert budget.operator_port_limits(Limits()) == Limits(connections_max=96, requests_in_flight_max=72)
+
+
+def test_a_small_budget_holds_fewer_https_connections_unless_their_number_is_set():
+    budget = MemoryBudget()
+    assert budget.https_port_limits(Limits()).connections_max == 4096
+    budget.own_bytes = 48 * MIB
+    assert budget.https_port_limits(Limits()).connections_max == 384
+    assert budget.https_port_limits(Limits(connections_max=900)).connections_max == 900
