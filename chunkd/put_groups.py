@@ -2,9 +2,9 @@
 arrive together, so their commands share a sync of the metadata too.
 
 On a fast disk few puts arrive during one sync, so the store finds nothing to group. Each API process therefore reports
-how many uploads of the put's kind it is running for this disk. A put waits for at most a third of these uploads, while
-the others keep the cluster busy. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same
-idea.
+how many uploads of the put's kind it is running for this disk. A put waits for at most two thirds of these uploads,
+while the others keep the cluster busy. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the
+same idea.
 
 A hard drive can only do one sync at a time, so there a put waits for as many uploads as have recently run at
 once.
@@ -27,7 +27,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
 
-PUTS_MAX = 4
+PUTS_MAX = 8
 WAIT_S = 0.01
 """How long a group of puts that will share a sync waits for more puts. It stops waiting earlier once it has `PUTS_MAX`
 puts."""
@@ -117,7 +117,7 @@ class PutGroups:
             self._uploads.pop(peer, None)
         running = sum(count for count, _ in self._uploads.values())
         if not self._store.is_on_hard_drive:
-            return min(PUTS_MAX, running // 3)
+            return min(PUTS_MAX, running * 2 // 3)
         if running >= self._peak or now > self._peak_until:
             self._peak, self._peak_until = running, now + PEAK_TTL_S
         return self._peak

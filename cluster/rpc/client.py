@@ -50,6 +50,14 @@ _INFREQUENT_CALL_GAP_S = 0.05
 For such infrequent calls, stopping the timer costs less than letting it wake the process.
 """
 
+_BATCHING_S = 0.05
+"""How long requests are still sent in batches after calls have overlapped on a connection.
+
+Concurrent calls come in bursts, because their responses arrive together. If the first call of a burst were sent
+immediately, it would get a Raft log entry and a sync of its own. A batch waits only for the tasks that are ready to
+run, and the calls of a single client never overlap.
+"""
+
 _log = get_logger("rpc")
 
 type ResponseCallback = Callable[[Outcome[bytes]], None]
@@ -282,6 +290,7 @@ class _Session:
         self.calls: dict[int, Call] = {}
         self.heard_at = trio.current_time()
         self.is_closed = False
+        self.batches_until = -inf
         self._connection = connection
         self._last_id = 0
         self._next_deadline = inf
@@ -370,8 +379,8 @@ class Call:
         """Queue the request. Raises Refused if it is too large, and Unavailable if it cannot be queued or is
         overdue."""
         session = self._session
-        others = len(session.calls)
-        ms = remaining_ms(self.deadline - trio.current_time())
+        others, now = len(session.calls), trio.current_time()
+        ms = remaining_ms(self.deadline - now)
         refused = self._admission_error(others, len(body), ms)
         if refused is not None:
             raise refused
@@ -386,6 +395,8 @@ class Call:
         else:
             self._ticket = session.queue.put(frame)
             if others:
+                session.batches_until = now + _BATCHING_S
+            if now < session.batches_until:
                 session.queue.wake_writer()  # the writer task batches this frame with other calls' frames
             else:
                 session.queue.flush()

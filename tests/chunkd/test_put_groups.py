@@ -24,21 +24,21 @@ async def put(client, uploads, *, size=5000, seen=1):
 
 async def put_wrong_bytes(client):
     with pytest.raises(Refused, match="does not match"):
-        await client.put(*compute_id_and_hashes(b"right"), b"wrong", seen=1, deadline=soon(), uploads=16)
+        await client.put(*compute_id_and_hashes(b"right"), b"wrong", seen=1, deadline=soon(), uploads=6)
 
 
 async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkeypatch):
     monkeypatch.setattr(put_groups, "WAIT_S", 40.0)  # longer than the deadline of a put
     async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
         await client.send_current_revision(store.seen.boot, 1, 4, deadline=soon())
-        for uploads in (0, 1, 5):
+        for uploads in (0, 1, 2):
             await put(client, uploads)
         disk.calls.clear()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(put_wrong_bytes, client)
-            nursery.start_soon(lambda: put(client, 16, size=200_000))
-            nursery.start_soon(lambda: put(client, 16, seen=50))
-            nursery.start_soon(put, client, 16)
+            nursery.start_soon(lambda: put(client, 6, size=200_000))
+            nursery.start_soon(lambda: put(client, 6, seen=50))
+            nursery.start_soon(put, client, 6)
         assert [call for call, _ in disk.calls].count("fdatasync") == 1
         ids, _ = await client.list(deadline=soon())
         assert sorted(await client.delete(ids, 50, deadline=soon())) == [False] * 3 + [True] * 3
@@ -74,7 +74,7 @@ async def test_the_files_of_a_group_take_each_step_together(tmp_path, monkeypatc
         disk.calls.clear()
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(put_large, client, 9, 300_000, is_shared)
+                nursery.start_soon(put_large, client, 5, 300_000, is_shared)
         steps = [call for call, _ in disk.calls if call in ("write", "fdatasync", "rename", "sync_directory")]
         assert steps[:10] == ["write"] * 3 + ["fdatasync"] * 3 + ["rename"] * 3 + ["sync_directory"]
         assert store.count == 4

@@ -327,3 +327,21 @@ async def test_on_peer_is_called_for_each_connection() -> None:
         await until(lambda: len(seen) == 2)
         assert seen[0][0] is not seen[1][0]
         assert [(peer.name, up) for peer, up in seen] == [("client", True)] * 2
+
+
+async def test_a_burst_of_calls_is_sent_together_and_a_lone_call_immediately() -> None:
+    async with running(RecordingService().service, "unix") as pair:
+        channel, responses = await pair.channel(), []
+
+        async def is_first_call_queued(calls: int) -> bool:
+            responses.clear()
+            channel.call_nowait(INLINE, b"", responses.append, deadline=soon())
+            is_queued = channel.is_sending
+            for _ in range(calls - 1):
+                channel.call_nowait(INLINE, b"", responses.append, deadline=soon())
+            await until(lambda: len(responses) == calls)
+            return is_queued
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("cluster.rpc.client._BATCHING_S", 2 * TIMEOUT_S)
+            assert [await is_first_call_queued(calls) for calls in (1, 1, 3, 3)] == [False, False, False, True]
