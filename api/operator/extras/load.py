@@ -7,10 +7,11 @@ import trio
 from api.runtime.server.connection_limits import Connections
 from cluster.installed import is_version_replaced
 
-BUSY_SHARE = 0.7
+BUSY_SHARE = 0.6
 """The share of a CPU core that each API process's event loop must use before more API processes start.
 
-On a machine without spare CPU time, the event loops seldom reach this share.
+On a machine without spare CPU time, the event loops seldom reach this share. A loop that is saturated by large
+downloads may reach only 0.7, because the kernel runs a local client or proxy on the core that has woken it (measured).
 """
 
 ROUND_S = 1.0

@@ -39,6 +39,7 @@ WORKLOADS = {
     "head": Workload("HEAD", "head", 16, 4 * KIB, 1000),
     "delete": Workload("DELETE", "delete", 16, 4 * KIB, 3000),
     "put-packed": Workload("PUT 64 KiB", "put", 16, 64 * KIB),
+    "get-packed": Workload("GET 64 KiB", "get", 16, 64 * KIB, 1000),
     "put-medium": Workload("PUT 1 MiB", "put", 16, MIB),
     "get-medium": Workload("GET 1 MiB", "get", 16, MIB, 64),
     "range": Workload("ranged GET of 64 KiB to 1 MiB", "range", 16, 64 * MIB, 1),

@@ -40,7 +40,15 @@ def test_the_processes_stay_within_the_limits(monkeypatch, cores, memory, budget
 
 @pytest.mark.parametrize(
     ("serving", "cores", "active", "wanted"),
-    [(1, 0.6, 50, 1), (1, 1.1, 50, 2), (1, 1.0, 1, 1), (4, 4.0, 50, 8), (4, 4.0, 5, 5), (4, 2.4, 50, 4)],
+    [
+        (1, 0.55, 50, 1),
+        (1, 0.7, 8, 2),
+        (1, 1.1, 50, 2),
+        (1, 1.0, 1, 1),
+        (4, 4.0, 50, 8),
+        (4, 4.0, 5, 5),
+        (4, 2.2, 50, 4),
+    ],
 )
 def test_processes_start_only_if_the_present_ones_are_busy_with_more_connections(serving, cores, active, wanted):
     assert ProcessDemand().processes_wanted(serving, cores, active) == wanted
