@@ -127,7 +127,7 @@ def test_a_standby_lags_by_less_than_5_seconds_and_adds_at_most_a_tenth_to_the_c
             sent = []
             for number in range(puts):
                 time.sleep(max(0, began + number / 100 - time.monotonic()))
-                sent.append(pool.submit(first.http.s3, "PUT", f"/files/{began}-{number}", os.urandom(16_384)))
+                sent.append(pool.submit(first.http.s3, "PUT", f"/files/{began}-{number}", random_bytes(16_384)))
                 if standby and not number % 73:
                     lags.append(pool.submit(standby_facts, standby))
         assert {one.result().status for one in sent} == {200}

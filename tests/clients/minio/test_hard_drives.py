@@ -2,12 +2,12 @@
 
 import json
 import os
-import random
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from random import Random
 
 import pytest
 from click.testing import CliRunner
@@ -42,7 +42,7 @@ def test_a_random_read_costs_a_mean_seek_and_half_a_rotation(tmp_path):
         with drives.emulated_drive(emulator, tmp_path / "drive", "xfs") as drive, drive.device.open("rb") as device:
             drive.sync()
             before = drive.work()
-            for offset in random.Random(1).sample(range(0, 32 * GIB, MIB), 100):
+            for offset in Random(1).sample(range(0, 32 * GIB, MIB), 100):
                 os.pread(device.fileno(), 4096, offset)
             return drive.work() - before
 
