@@ -32,6 +32,8 @@ class ServerProcesses:
     """
 
     pids: tuple[int, ...]
+    extra_pids: frozenset[int] = frozenset()
+    """The extra API processes among `pids`. They exit when the load falls, and their parent then has their CPU time."""
 
     @classmethod
     def from_cluster(cls, cluster: LocalCluster | ClusterProcesses) -> Self:
@@ -49,13 +51,16 @@ class ServerProcesses:
                 parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
                 if parent in pids and b"--extra" in (folder / "cmdline").read_bytes():
                     found.append(int(folder.name))
-        return cls(tuple(found))
+        return cls(tuple(found), frozenset(found).difference(pids))
 
     def cpu_s(self) -> float:
         """Return the total CPU time of the processes and their exited children (utime to cstime in
         proc_pid_stat(5))."""
-        stats = (Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split() for pid in self.pids)
-        return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK")
+        ticks = 0
+        for pid in self.pids:
+            with suppress(*(FileNotFoundError, ProcessLookupError) if pid in self.extra_pids else ()):
+                ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:15]))
+        return ticks / os.sysconf("SC_CLK_TCK")
 
     @asynccontextmanager
     async def track_memory_peak(self) -> AsyncIterator[MemoryPeak]:
