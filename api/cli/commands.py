@@ -4,9 +4,9 @@ The module of a command is imported only when the command runs, so that a small 
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from api.cli.grammar import CommandGroup
+from api.cli.grammar import SHORT_VERBS, CommandGroup
 
 
 class LazyCommand(NamedTuple):
@@ -20,10 +20,10 @@ class LazyCommand(NamedTuple):
 type CommandEntry = LazyCommand | CommandGroup
 
 
-def _command_group(text: str, sources: Mapping[str, str], old_names: Mapping[str, str] = {}) -> CommandGroup:
+def _command_group(text: str, sources: Mapping[str, str], **aliases: Any) -> CommandGroup:
     """Build a command group whose subcommands come from several modules. The first line of `text` is the group's
     summary in `trilith --help`."""
-    return CommandGroup(help=text, sources=sources, old_names=old_names)
+    return CommandGroup(help=text, sources=sources, **aliases)
 
 
 _HOST = {
@@ -132,7 +132,6 @@ trilith backup get /mnt/backup photos/cat.jpg --into photos
 trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
 
 A full backup contains everything except cluster.key. Without --full, a backup is one file with only the metadata."""
-_backup = _command_group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
 HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
     "Start here": {
@@ -146,7 +145,7 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
         "sync": LazyCommand(".objects.sync:sync", "Synchronize a folder and a bucket, copying only changes."),
         "share": LazyCommand(".users.share:share", "Share an object or folder with people without an access key."),
         "user": LazyCommand(".users.users:user", "List, add and remove users, and set their permissions."),
-        "backup": _backup,
+        "backup": _command_group(_BACKUP_HELP, _BACKUP, old_names={"save": "add"}),
         "down": LazyCommand(".local.up:down", "Stop the cluster on this host."),
     },
     "Objects": {
@@ -243,7 +242,8 @@ LEGACY_COMMANDS: dict[str, CommandEntry] = {
         "The previous name of `trilith disk`, `trilith process` and `trilith host add`.",
         _DISK | _PROCESS | {"add": ".disks.add:add", "invite": ".hosts.invite:invite"},
     ),
-    "snapshot": _backup,
+    # Without `create`: `snapshot create photos` would seem to snapshot a bucket, but write a backup file.
+    "snapshot": _command_group(_BACKUP_HELP, _BACKUP, old_names={"save": "add"}, synonyms=SHORT_VERBS),
     "notify": LazyCommand(".events.notify:notify"),
     "replicate": LazyCommand(".objects.replication:replicate"),
 }

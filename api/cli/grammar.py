@@ -7,7 +7,8 @@ from typing import Any
 
 import click
 
-_SYNONYMS = {"ls": "list", "rm": "remove"}
+SHORT_VERBS = {"ls": "list", "rm": "remove"}
+_SYNONYMS = SHORT_VERBS | {"create": "add", "delete": "remove"}
 _FIRST_VERBS = ("list", "show", "add", "set", "remove")
 _SUMMARY_LENGTH_MAX = 200
 
@@ -22,9 +23,9 @@ def load_command(source: str) -> click.Command:
 
 
 class CommandGroup(click.Group):
-    """A command group such as `trilith user`. The help lists the common subcommands (verbs) first, and the group
-    accepts `ls` and `rm` for `list` and `remove`.
+    """A command group such as `trilith user`. The help lists the common subcommands (verbs) first.
 
+    * `synonyms` maps other common words to verbs, such as `delete` to `remove`.
     * `sources` maps additional verbs to arguments of `load_command`. Each is imported only when it is needed.
     * `old_names` maps the hidden old names of verbs to their current names.
     * `unlisted` has commands that work here, but that the help lists elsewhere.
@@ -33,6 +34,7 @@ class CommandGroup(click.Group):
     def __init__(
         self,
         *args: Any,
+        synonyms: Mapping[str, str] = _SYNONYMS,
         sources: Mapping[str, str] = {},
         old_names: Mapping[str, str] = {},
         unlisted: Mapping[str, click.Command] = {},
@@ -40,7 +42,8 @@ class CommandGroup(click.Group):
     ) -> None:
         super().__init__(*args, **others)
         self._sources = sources
-        self._synonyms = {name: verb for name, verb in {**_SYNONYMS, **old_names}.items() if name not in sources}
+        aliases = {**synonyms, **old_names}
+        self._synonyms = {name: old_names.get(verb, verb) for name, verb in aliases.items() if name not in sources}
         self._unlisted = unlisted
 
     def hidden_names(self) -> list[str]:

@@ -20,39 +20,12 @@ from api.cli.commands import (
 )
 from api.cli.grammar import load_command
 
-_EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`. Commands
-that print results accept --json, and commands that can preview their changes accept --plan.
+_EPILOG = """`trilith COMMAND --help` explains a command. Subcommands also accept `ls` for `list`, `create` for `add`,
+and `rm` or `delete` for `remove`. Commands that print results accept --json, and commands that can preview their
+changes accept --plan.
 
 Exit codes: 0 done, 1 refused, 2 usage, 3 not found, 4 not authorised, 5 unavailable (did not happen), 6 outcome
 unknown, 7 corrupt, 8 incomplete."""
-
-_SUGGESTED_COMMANDS = {
-    **dict.fromkeys(("delete", "remove", "del"), "rm"),
-    **dict.fromkeys(("upload", "store"), "put"),
-    **dict.fromkeys(("download", "fetch"), "get"),
-    **dict.fromkeys(("mkdir", "make-bucket", "create-bucket"), "bucket add"),
-    **dict.fromkeys(("mirror", "rsync"), "sync"),
-    "copy": "cp",
-    "restore": "cp --version-id, backup restore, thaw",
-    "versions": "ls --versions, bucket set --versioning",
-    "quota": "bucket set --quota, user set --quota",
-    "cache": "edge",
-    "presign": "share",
-    **dict.fromkeys(("link", "public", "anonymous"), "share"),
-    **dict.fromkeys(("undo", "undelete", "rollback"), "bucket restore, cp --version-id, backup get"),
-    "health": "status",
-    "logout": "profile remove",
-    "alias": "login",
-    "help": "--help",
-    "ilm": "lifecycle",
-    "list": "ls",
-    "head": "stat",
-    "info": "stat",
-    "start": "up",
-    "run": "up",
-    "stop": "down",
-}
-"""Maps command names from other tools to the comma-separated `trilith` commands to suggest instead."""
 
 _MINIO_GLOBAL_OPTIONS = ("certs-dir", "S", "config-dir", "C", "quiet", "json", "anonymous", "compat", "no-compat")
 
@@ -136,13 +109,12 @@ class _RootGroup(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:  # click would suggest only commands that are already imported
+            from api.cli.suggestions import suggest_commands
+
             name = error.command_name
-            if name in _SUGGESTED_COMMANDS:
-                meant = " or ".join(map(repr, _SUGGESTED_COMMANDS[name].split(", ")))
-                raise click.exceptions.NoSuchCommand(
-                    name, f"No such command {name!r}. Did you mean {meant}?", ctx=ctx
-                ) from None
-            raise click.exceptions.NoSuchCommand(name, possibilities=self.list_commands(ctx), ctx=ctx) from None
+            meant = " or ".join(map(repr, suggest_commands(name)))
+            advice = f"Did you mean {meant}?" if meant else "`trilith --help` lists the commands."
+            raise click.exceptions.NoSuchCommand(name, f"No such command {name!r}. {advice}", ctx=ctx) from None
 
     def _is_legacy_autojoin(self, ctx: click.Context, args: list[str]) -> bool:
         """Return whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.

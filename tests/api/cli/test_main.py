@@ -73,16 +73,21 @@ def test_the_help_begins_with_twelve_commands_and_lists_no_predecessor() -> None
     assert [name for name in LEGACY_COMMANDS if f"\n  {name} " in text] == []
 
 
-def test_each_group_lists_the_long_verbs_and_accepts_the_short_ones() -> None:
+def test_each_group_lists_one_name_of_a_verb_and_accepts_its_synonyms() -> None:
     groups = {name: each for name, each in listed_commands().items() if isinstance(each, click.Group)}
     assert groups.keys() >= {"host", "disk", "bucket", "user", "group", "key", "backup"}
     for name, group in groups.items():
         context = click.Context(group)
         assert isinstance(group, CommandGroup), name
         # `backup ls` does what `backup list` does, and also lists objects.
-        for short, long in (("ls", "list"), ("rm", "remove"))[name == "backup" :]:
-            assert short not in group.list_commands(context), name
-            assert group.get_command(context, short) is group.get_command(context, long), name
+        synonyms = ("ls", "list"), ("rm", "remove"), ("delete", "remove"), ("create", "add")
+        for synonym, verb in synonyms[name == "backup" :]:
+            assert synonym not in group.list_commands(context), name
+            assert group.get_command(context, synonym) is group.get_command(context, verb), name
+
+
+def test_the_old_name_of_backup_does_not_seem_to_snapshot_a_bucket() -> None:
+    assert "No such command 'create'" in CliRunner().invoke(main, ["snapshot", "create", "photos"]).output
 
 
 @pytest.mark.parametrize(
