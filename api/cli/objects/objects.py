@@ -12,6 +12,7 @@ import click
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.chunks import show_chunks
 from api.cli.objects.encryption_options import encryption_options
+from api.cli.objects.exclusions import Exclusions
 from api.cli.options import (
     SelectedCluster,
     SizeType,
@@ -132,7 +133,7 @@ def upload(
                 )
             )
         elif recursive:
-            files, _ = list_files_to_upload(Path(source), names.parse_name(target), skipped)
+            files, _ = list_files_to_upload(Path(source), names.parse_name(target), skipped, Exclusions())
             find_stored = comparison.make_object_lookup(client, names.parse_name(target))
             for file, name in files:
                 entry = find_stored(name)
@@ -176,11 +177,12 @@ def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def list_files_to_upload(
-    folder: Path, target: names.Name, skipped: SkippedObjects
+    folder: Path, target: names.Name, skipped: SkippedObjects, excluded: Exclusions
 ) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
     """Return the regular files below a folder, each with its object name, and the paths that are left out.
 
-    A link to a regular file counts as a file. Each path that is left out is printed.
+    A link to a regular file counts as a file. Each path that is left out is printed. The `excluded` paths are
+    in neither result, and are not read.
 
     A file whose name cannot be a key is added to `skipped`.
     """
@@ -194,7 +196,7 @@ def list_files_to_upload(
 
     found: list[Path] = []
     left_out: set[Path] = set()
-    for root, folders, files in folder.walk(on_error=fail):
+    for root, folders, files in excluded.walk(folder, on_error=fail):
         for path in [root / name for name in folders + files]:
             if path.is_file():
                 found.append(path)

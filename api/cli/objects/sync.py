@@ -14,6 +14,8 @@ An upload also stores each file whose object the cluster cannot read.
 A path that is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content. So
 --delete keeps that path, and all objects at and below its name. The module `sync_safeguards` describes what else
 it keeps.
+
+What --exclude matches is neither transferred nor deleted, on either side, and even with --force.
 """
 
 import os
@@ -28,6 +30,7 @@ import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
+from api.cli.objects.exclusions import Exclusions
 from api.cli.objects.objects import (
     fetch_objects_into_folder,
     list_downloadable_objects,
@@ -72,6 +75,7 @@ class SyncOptions:
     delete: bool
     plan: bool
     force: bool = False
+    excluded: Exclusions = field(default_factory=Exclusions)
 
 
 @dataclass
@@ -88,6 +92,13 @@ class SyncResult:
 @click.argument("target", shell_complete=complete_object_or_file_name)
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
 @click.option(
+    "--exclude",
+    "patterns",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither transfer nor delete what matches this pattern, such as '*.tmp' or 'cache/'. Repeatable.",
+)
+@click.option(
     "--checksum", is_flag=True, help="Compare all files by checksum, not only the files that may have changed."
 )
 @click.option(
@@ -101,6 +112,7 @@ def sync(
     source: str,
     target: str,
     delete: bool,
+    patterns: tuple[str, ...],
     checksum: bool,
     force: bool,
     plan: bool,
@@ -115,8 +127,11 @@ def sync(
 
     To resume after an interruption, run the same command again. If FOLDER could be mistaken for a bucket name, write
     ./FOLDER.
+
+    A pattern of --exclude matches a name or a path at any depth. With a leading slash, it matches only directly in
+    FOLDER or PREFIX.
     """
-    options = SyncOptions(checksum, delete, plan, force)
+    options = SyncOptions(checksum, delete, plan, force, Exclusions(patterns))
     uploads = _is_upload_direction(source, target)
     access = find_connection_settings(*cluster)
     result = SyncResult()
@@ -187,13 +202,13 @@ def sync_to_bucket(
     progress: ProgressMeter,
 ) -> None:
     """Upload the new and changed files of a folder, and record them in `result`."""
-    remote_objects = _objects_below_prefix(client, target, checked=True)
-    files, left_out = list_files_to_upload(folder, target, result.skipped)
+    remote_objects, spared = _objects_below_prefix(client, target, options.excluded, checked=True)
+    files, left_out = list_files_to_upload(folder, target, result.skipped, options.excluded)
     if options.delete and not files and not result.skipped.errors and remote_objects:
         raise Refused(
             "EmptyFolder",
-            f"{folder} has no files, perhaps because its drive is not mounted; nothing was deleted. "
-            f"To delete all objects, run `trilith rm -r {target}`",
+            f"{folder} has no files{_besides_excluded(options)}, perhaps because its drive is not mounted; "
+            f"nothing was deleted. To delete all objects, run `trilith rm -r {target}`",
         )
     kept = EncryptionPreserver(client, target.bucket)
     with open_synced_file_cache(access.endpoint, folder, target, read_only=options.plan) as equal:
@@ -219,7 +234,7 @@ def sync_to_bucket(
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:
                     raise Refused("CannotRead", str(error)) from error
-    gone = _select_objects_to_delete(folder, target, files, left_out, remote_objects, options, result.skipped)
+    gone = _select_objects_to_delete(folder, target, files, left_out, remote_objects, spared, options, result.skipped)
     for name in gone if options.plan else remove_objects(client, gone):
         result.done.append(("delete", f"{name.bucket}/{name.key}", remote_objects[name.key].size))
 
@@ -230,11 +245,15 @@ def _select_objects_to_delete(
     files: list[tuple[Path, Name]],
     left_out: set[Path],
     surplus: Iterable[str],
+    spared: Iterable[str],
     options: SyncOptions,
     skipped: SkippedObjects,
 ) -> list[Name]:
-    """Return the objects that an upload deletes, given the `surplus` keys that have no file. Each folder whose drive
-    may not be mounted is added to `skipped`. An upload without --delete only records the mount points."""
+    """Return the objects that an upload deletes, given the `surplus` keys that have no file.
+
+    `spared` has the relative names of the excluded objects. Each folder whose drive may not be mounted is added to
+    `skipped`. An upload without --delete only records the mount points.
+    """
     prefix, deletes = names.with_trailing_slash(target.key), options.delete and not skipped.errors
     uploaded_backups = {one for _, name in files for one in backup_prefixes(name.key)}
     kept_backups: set[str] = set()
@@ -250,6 +269,7 @@ def _select_objects_to_delete(
         target,
         (file for file, _ in files),
         (key.removeprefix(prefix) for key in keys),
+        spared,
         forget=deletes and options.force,
         read_only=options.plan,
     )
@@ -266,6 +286,10 @@ def _select_objects_to_delete(
             "If you have removed the files, run `trilith sync --delete` once with --force",
         )
     return [] if unmounted else [Name(target.bucket, key) for key in keys]
+
+
+def _besides_excluded(options: SyncOptions) -> str:
+    return " that are not excluded" if options.excluded else ""
 
 
 def _print_kept_folder(description: str) -> None:
@@ -316,11 +340,11 @@ def _sync_to_folder(
     client: Client, source: Name, folder: Path, options: SyncOptions, result: SyncResult, progress: ProgressMeter
 ) -> None:
     prefix = names.with_trailing_slash(source.key)
-    remote_objects = _objects_below_prefix(client, source)
+    remote_objects, spared = _objects_below_prefix(client, source, options.excluded)
     if options.delete and not remote_objects:
-        message = f"there are no objects below {source}; nothing was deleted"
+        message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
-    if not remote_objects:
+    if not remote_objects and not spared:
         require_objects_below_prefix(client, Name(source.bucket, prefix))
     kept: list[Path] = []
     protected = ProtectedFolders(
@@ -343,7 +367,7 @@ def _sync_to_folder(
 
     fetch_objects_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
     if not options.plan:
-        record_mount_points(folder, source, (key.removeprefix(prefix) for key in remote_objects))
+        record_mount_points(folder, source, [*(key.removeprefix(prefix) for key in remote_objects), *spared])
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
         _delete_extra_files(folder, kept, protected, options, result)
@@ -363,7 +387,7 @@ def _is_object_already_downloaded(
 def _delete_extra_files(
     folder: Path, kept: list[Path], protected: ProtectedFolders, options: SyncOptions, result: SyncResult
 ) -> None:
-    """Delete the files below the folder that are neither in `kept` nor protected, and the folders that this leaves
+    """Delete the files below the folder that are not in `kept`, protected or excluded, and the folders that this leaves
     empty."""
 
     def leave_out(error: OSError) -> None:
@@ -379,8 +403,9 @@ def _delete_extra_files(
 
     plan = [  # list all files before deleting any, because a deletion could break symbolic links
         (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
-        for root, _, files in folder.walk(top_down=False, on_error=leave_out)
+        for root, _, files in options.excluded.walk(folder, on_error=leave_out)
     ]
+    plan.reverse()  # a folder can be removed only after its subfolders
     for reason in sorted({protected.find(root) for root, others in plan if others} - {""}):
         _print_kept_folder(reason)
     for root, others in (each for each in plan if not protected.find(each[0])):
@@ -392,9 +417,18 @@ def _delete_extra_files(
             root.rmdir()
 
 
-def _objects_below_prefix(client: Client, target: Name, *, checked: bool = False) -> dict[str, ObjectEntry]:
+def _objects_below_prefix(
+    client: Client, target: Name, excluded: Exclusions, *, checked: bool = False
+) -> tuple[dict[str, ObjectEntry], list[str]]:
+    """Return the objects to synchronize by their keys, and the relative names of the excluded objects."""
     below = Name(target.bucket, names.with_trailing_slash(target.key))
-    return {entry.key: entry for entry in list_downloadable_objects(client, below, checked=checked)}
+    found, spared = dict[str, ObjectEntry](), list[str]()
+    for entry in list_downloadable_objects(client, below, checked=checked):
+        if excluded.matches(name := entry.key.removeprefix(below.key)):
+            spared.append(name)
+        else:
+            found[entry.key] = entry
+    return found, spared
 
 
 def _object_creation_time_s(entry: ObjectEntry) -> float:

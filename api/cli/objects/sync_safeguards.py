@@ -42,12 +42,20 @@ class _MountRecord(msgspec.Struct):
 
 
 def find_unmounted_folders(
-    folder: Path, target: Name, files: Iterable[Path], surplus: Iterable[str], *, forget: bool, read_only: bool
+    folder: Path,
+    target: Name,
+    files: Iterable[Path],
+    surplus: Iterable[str],
+    excluded: Iterable[str] = (),
+    *,
+    forget: bool,
+    read_only: bool,
 ) -> list[str]:
     """Return the folders that have objects without files, and whose drives may not be mounted.
 
     `files` are all files below `folder`, and `surplus` are the relative names of the objects that have no file. The
-    folders are returned again by later calls, unless `forget` is true.
+    folders are returned again by later calls, unless `forget` is true. The folders of the `excluded` objects are only
+    recorded, for a later upload that does not exclude them.
     """
     root = folder.resolve()
     identity = repr((str(root), target.bucket, with_trailing_slash(target.key)))
@@ -56,21 +64,23 @@ def find_unmounted_folders(
     with suppress(OSError, *UNDECODABLE):
         known = msgspec.json.decode(path.read_bytes(), type=_MountRecord)
     filled = _parent_folders(root, (file.relative_to(folder).as_posix() for file in files))
-    lacking = _parent_folders(root, surplus)
+    endangered, spared = _parent_folders(root, surplus), _parent_folders(root, excluded)
+    lacking = endangered | spared
     earlier = set() if known is None else known.mounts
-    mounts = {one for one in filled | (lacking & earlier) if _is_mounted(one)}
+    mounts = {one for one in filled | spared | (lacking & earlier) if _is_mounted(one)}
     unmounted = (lacking & earlier) - mounts
     empty = {
         one
         for one in lacking - filled - mounts
         if (known is None or one in known.empty) and os.path.isdir(one) and not _is_mounted(one)
     }
-    record = _MountRecord(mounts) if forget else _MountRecord(mounts | unmounted, empty)
+    forgotten = endangered if forget else set()
+    record = _MountRecord(mounts | (unmounted - forgotten), empty - forgotten)
     if record != known and not read_only:
         with suppress(OSError, UnicodeError):  # without a record, the next upload only keeps more objects
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             path.write_bytes(msgspec.json.encode(record))
-    return [] if forget else sorted(unmounted | empty)
+    return [] if forget else sorted((unmounted | empty) & endangered)
 
 
 def record_mount_points(folder: Path, source: Name, names: Iterable[str]) -> None:

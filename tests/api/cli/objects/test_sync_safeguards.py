@@ -145,3 +145,48 @@ async def test_a_backup_is_deleted_only_by_force_or_to_match_a_backup_in_the_sou
         shutil.rmtree(tree / "x")
         assert await mirror() == ["a", "x/trilith-backup/runs/2"]
         assert await mirror("--force") == ["a"]
+
+
+async def test_what_is_excluded_is_neither_transferred_nor_deleted_in_either_direction(tmp_path):
+    tree, back = tmp_path / "tree", tmp_path / "back"
+    options = ("--delete", "--force", "--exclude", "*.tmp", "--exclude", "/cache/")
+    write(tree, "a", "new.tmp", "both.tmp", "cache/new", "x/cache/b")
+    write(back, "mine.tmp", "both.tmp", "cache/mine", "old/mine.tmp", "old/surplus", "gone/deep/surplus", "gone/too")
+    async with commands() as (trilith, cluster):
+        for key in ("both.tmp", "cache/theirs", "surplus"):
+            await cluster.put(f"/objects/in/{key}", b"theirs")
+        await trilith("sync", tree, "default/in", *options)
+        assert await keys(trilith) == ["in/a", "in/both.tmp", "in/cache/theirs", "in/x/cache/b"]
+        assert (await cluster.get("/objects/in/both.tmp")).body == b"theirs"
+        await trilith("sync", "default/in", back, *options)
+        assert files_in(back) == ["a", "both.tmp", "cache/mine", "mine.tmp", "old/mine.tmp", "x/cache/b"]
+        assert ((back / "both.tmp").read_text(), (back / "gone").exists()) == ("both.tmp", False)
+
+
+@pytest.mark.exhaustive
+async def test_a_source_that_is_entirely_excluded_counts_as_empty(tmp_path):
+    write(tmp_path, "a.tmp")
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/b", b"b")
+        up = await trilith("sync", tmp_path, "default", "--delete", "--exclude", "*.tmp", code=1)
+        down = await trilith("sync", "default", tmp_path, "--delete", "--exclude", "b", code=3)
+        assert "that are not excluded" in up.stderr
+        assert "that are not excluded" in down.stderr
+        await trilith("sync", "default", tmp_path, "--exclude", "b")
+        assert (files_in(tmp_path), await keys(trilith)) == (["a.tmp"], ["b"])
+
+
+@pytest.mark.exhaustive
+async def test_an_excluded_drive_may_be_unmounted_and_stays_known_as_a_drive(tmp_path, monkeypatch):
+    mounts = {str(tmp_path / "disk")}
+    monkeypatch.setattr(sync_safeguards, "_is_mounted", mounts.__contains__)
+    write(tmp_path, "a", "disk/b")
+    up = ("sync", tmp_path, "default", "--delete")
+    async with commands() as (trilith, _):
+        await trilith(*up)
+        mounts.clear()
+        (tmp_path / "disk" / "b").unlink()
+        for options in ((), ("--force",)):
+            await trilith(*up, "--exclude", "disk/", *options)
+        assert "NotMounted" in (await trilith(*up, code=8)).stderr
+        assert await keys(trilith) == ["a", "disk/b"]
