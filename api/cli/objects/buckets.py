@@ -1,5 +1,6 @@
 """`trilith bucket` and `trilith ls`: buckets and listings."""
 
+import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
@@ -116,10 +117,10 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
         if keeps_past:
             check_may_remove_snapshots(client, bucket)
         removed = _delete_bucket_contents(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
-        if not locked.errors:
-            remove_bucket_with_snapshots(client, bucket) if keeps_past else client.call(
-                "DELETE", bucket_path(bucket)
-            ).body()
+        if keeps_past and not locked.errors:
+            remove_bucket_with_snapshots(client, bucket)
+        elif not locked.errors:
+            _remove_empty_bucket(client, bucket, suggests_recursive=not recursive)
     if as_json:
         print_json(
             {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
@@ -129,6 +130,20 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
             f"removed {plural(removed, 'version')}" if locked.errors else f"removed {escape_for_terminal(bucket)}"
         )
     locked.exit_if_any_skipped()
+
+
+def _remove_empty_bucket(client: Client, bucket: str, *, suggests_recursive: bool) -> None:
+    try:
+        client.call("DELETE", bucket_path(bucket)).body()
+    except Refused as error:
+        if error.code != "BucketNotEmpty" or not suggests_recursive:
+            raise
+        force = " --force" if _fetch_setting_if_allowed(client, bucket_path(bucket)).get("keeps_past") else ""
+        contents = "its contents and snapshots" if force else "its contents"
+        advice = (
+            f"To delete the bucket with all {contents}, run `trilith bucket remove -r{force} {shlex.quote(bucket)}`"
+        )
+        raise Refused(error.code, f"{error.message}. {advice}", detail=error.detail) from error
 
 
 def _delete_bucket_contents(client: Client, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:

@@ -51,7 +51,7 @@ from metaraft.protocol.queries.buckets import (
 )
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.named_keys import GetNamedKey
-from metaraft.protocol.queries.objects import ListVersions
+from metaraft.protocol.queries.objects import ListObjects, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 0.5
@@ -235,10 +235,22 @@ class Buckets:
         """
         _check_bucket_name_possible(name)
         self._cache.pop(name, None)
-        if with_uploads:
-            await _BucketDeletion(self._meta, self._clock, name, call).run()
-            return
-        await commit(self._meta, DeleteBucket(name=name), call, call.idempotency_key("DeleteBucket", name, "", None))
+        try:
+            if with_uploads:
+                await _BucketDeletion(self._meta, self._clock, name, call).run()
+            else:
+                key = call.idempotency_key("DeleteBucket", name, "", None)
+                await commit(self._meta, DeleteBucket(name=name), call, key)
+        except Refused as error:
+            # The state machine does not distinguish objects from previous versions, and its texts cannot change.
+            if error.code == "BucketNotEmpty" and await self._is_known_to_have_objects(name, call):
+                raise Refused(error.code, f"the bucket {name!r} has objects in it") from error
+            raise
+
+    async def _is_known_to_have_objects(self, name: str, call: Call) -> bool:
+        with suppress(TrilithError):
+            return bool((await read(self._meta, ListObjects(bucket=name, limit=1), call)).objects)
+        return False
 
     async def find(self, name: str, call: Call) -> BucketFound:
         """Return the bucket and its usage. Raises Refused (NoSuchBucket), and the errors of `read`."""

@@ -1,8 +1,11 @@
-"""The number of copies of a bucket on the command line: requests and output."""
+"""`trilith bucket`: requests and output."""
 
 import json
 
+import pytest
+
 from tests.api.cli.objects.scripted import json_response, requests, run_on
+from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
 
 FACTS = {"objects": 2, "bytes": 2048, "versioning": "off", "copies": 3}
@@ -82,3 +85,21 @@ def test_a_coding_is_chosen_and_shown() -> None:
     assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/copies"], b'{"coded":"4+2"}')
     with scripted() as script:
         assert "either" in run_on(script, "bucket", "set", "box", "--coded", "4+2", "--copies", "2").stderr
+
+
+@pytest.mark.slow
+async def test_a_refused_removal_names_what_the_bucket_has_and_a_command_that_works() -> None:
+    async with commands(stewards=1) as (trilith, _):
+        for name, steps, reason, flags in (
+            ("full", [], "has objects in it", "-r"),
+            ("hidden", ["bucket set hidden --versioning", "rm hidden/k"], "has versions or delete markers in it", "-r"),
+            ("saved", ["bucket snapshot saved monday"], "has objects in it", "-r --force"),
+        ):
+            await trilith("bucket", "create", name)
+            await trilith("put", "-", f"{name}/k", given="x")
+            for step in steps:
+                await trilith(*step.split())
+            message = (await trilith("bucket", "delete", name, code=1)).stderr
+            assert f"the bucket {name!r} {reason}. " in message
+            assert f"`trilith bucket remove {flags} {name}`" in message
+            await trilith("bucket", "remove", *flags.split(), name)
