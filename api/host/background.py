@@ -32,7 +32,15 @@ from cluster.local.listed_hosts import AUTOJOIN_FILE
 from cluster.local.public import has_own_client_facing_ca, name_constraint_advice
 from cluster.local.role_logs import parse_last_log_line
 from cluster.local.stderr_echo import DETACHED_VARIABLE
-from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running_error
+from cluster.local.supervisor import (
+    LOG_FILE,
+    OUTPUT_FILE,
+    PID_FILE,
+    RUN_NAME,
+    STOP_FORCED,
+    already_running_error,
+    remove_new_folders_on_failure,
+)
 from cluster.process import ExternalProcess, find_process_by_pid_file, read_pid
 from cluster.work_folder import has_running_supervisor, persistent_cluster_folder, work_folder_if_running
 
@@ -51,6 +59,12 @@ def start_supervisor_detached(spec: HostSpec) -> None:
     # Refuse now, before the output file of a running supervisor is overwritten.
     if has_running_supervisor(work_folder_if_running(folder)):
         raise already_running_error(folder)
+    with remove_new_folders_on_failure(folder):
+        _start_supervisor_and_wait(spec)
+
+
+def _start_supervisor_and_wait(spec: HostSpec) -> None:
+    folder = spec.folder
     with _open_output_file(folder) as sink:
         process = subprocess.Popen(  # noqa: S603 - runs Trilith itself
             spec.command(),
@@ -87,7 +101,7 @@ def _open_output_file(folder: Path) -> IO[bytes]:
     with contextlib.suppress(OSError):
         (run := folder / RUN_NAME).mkdir(mode=0o700, parents=True, exist_ok=True)
         if free_bytes(run) >= MIB:
-            return (run / "supervisor.out").open("w+b")
+            return (run / OUTPUT_FILE).open("w+b")
     return tempfile.TemporaryFile()
 
 

@@ -21,7 +21,7 @@ from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, has_own_client_facing_ca, key_pin
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.server_layout import record_first_layout, settings_for_redundancy
-from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, remove_new_folders_on_failure
 from cluster.local.takeover import refuse_minio_data
 from cluster.planner.model import Plan
 from cluster.planner.weights import placement_weights
@@ -42,7 +42,7 @@ _ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # excludes the four separ
 def create_cluster(spec: HostSpec) -> Config:
     """Create a cluster without starting it. Raises Refused if the folder has data, or if another process uses it."""
     refuse_minio_data([spec.folder, *spec.disks])
-    with hold_supervisor_lock(spec.folder / RUN_NAME):
+    with remove_new_folders_on_failure(spec.folder), hold_supervisor_lock(spec.folder / RUN_NAME):
         refuse_unfinished_recovery(spec.folder)
         return create_cluster_in_locked_folders(spec)
 

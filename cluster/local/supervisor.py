@@ -43,7 +43,7 @@ from pathlib import Path
 
 import trio
 
-from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, NodeConfig, load, role_of
+from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, Identity, MemberConfig, NodeConfig, load, role_of
 from cluster.disk import sync_directory
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
@@ -82,6 +82,8 @@ from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-expor
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
 LOG_FILE = "supervisor.log"
+OUTPUT_FILE = "supervisor.out"
+"""The file that receives the output of a detached supervisor."""
 STOP_FORCED = "stop_forced"
 """The event that the supervisor logs for a node that did not shut down cleanly."""
 START_SUFFIX = ".start"
@@ -153,6 +155,25 @@ def hold_supervisor_lock(run: Path) -> Iterator[None]:
     run.mkdir(mode=0o700, parents=True, exist_ok=True)
     with open(acquire_supervisor_lock(run), "rb"), hold_supervisor_pid_file(run):
         yield
+
+
+@contextlib.contextmanager
+def remove_new_folders_on_failure(folder: Path) -> Iterator[None]:
+    """If the block fails without leaving a cluster in `folder`, remove the lock file and the empty folders that the
+    block has created. The block must release the folder's lock."""
+    run = folder / RUN_NAME
+    new = [one for one in (folder / Identity().tls, run, *run.parents) if not os.path.lexists(one)]
+    try:
+        yield
+    except BaseException:
+        if run in new and not os.path.lexists(folder / FILE_NAME):
+            with contextlib.suppress(OSError, Refused), open(acquire_supervisor_lock(run), "rb"):
+                for name in (OUTPUT_FILE, LOCK_FILE):
+                    (run / name).unlink(missing_ok=True)
+            for one in new:
+                with contextlib.suppress(OSError):
+                    one.rmdir()
+        raise
 
 
 def acquire_supervisor_lock(run: Path, *, creates: bool = True) -> int:

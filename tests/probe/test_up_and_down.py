@@ -263,4 +263,4 @@ def test_a_refused_start_creates_no_cluster(tmp_path: Path) -> None:
         done = subprocess.run([*TRILITH, "up", str(folder), *options], capture_output=True, text=True, check=False)
         assert done.returncode == 1
         assert code in done.stderr
-        assert [path.name for path in folder.iterdir()] == ["run"]
+        assert not folder.exists()

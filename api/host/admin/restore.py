@@ -73,7 +73,12 @@ from cluster.local.server_layout import (
 from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.local.setup import decode_host_config_backup
 from cluster.local.sudo import require_owner_can_access
-from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, load_supervisor_config
+from cluster.local.supervisor import (
+    RUN_NAME,
+    hold_supervisor_lock,
+    load_supervisor_config,
+    remove_new_folders_on_failure,
+)
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.log import log_only_errors
@@ -196,7 +201,7 @@ class FullRestore:
                 require_decryptable_named_keys(found, self.key_file, may_lose=self.lose_encrypted)
                 self._verify_backup_content(destination, run, file)
             progress.start("creating the cluster", None)
-            with hold_supervisor_lock(self.folder / RUN_NAME):
+            with remove_new_folders_on_failure(self.folder), hold_supervisor_lock(self.folder / RUN_NAME):
                 own_file = self.folder / Identity().cluster_key
                 if key_file is not None and own_file.exists() and read_cluster_keys(own_file) == destination.own_keys:
                     # Adds the older cluster keys that this backup run needs.
@@ -312,7 +317,7 @@ def restore_metadata_backup(
     Raises Refused: ClusterExists if the folder already contains a cluster, and NoClusterKey if the key file cannot
     decrypt the encrypted objects. Raises Corrupt if the file is damaged.
     """
-    with hold_supervisor_lock(folder / RUN_NAME):
+    with remove_new_folders_on_failure(folder), hold_supervisor_lock(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
             raise Refused(
                 "ClusterExists", f"{folder} has a cluster already; a backup file can only be restored into a new folder"

@@ -50,7 +50,7 @@ from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import ServerLayout, current_choices, decode_choices, decode_layout
 from cluster.local.standby import decode_standby_record, is_standby
-from cluster.local.supervisor import hold_supervisor_pid_file
+from cluster.local.supervisor import hold_supervisor_pid_file, remove_new_folders_on_failure
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.planner.model import Choices
 from cluster.work_folder import (
@@ -447,10 +447,13 @@ class FolderSet(ExitStack):
     def _create_cluster(self, create: Callable[[], object]) -> None:
         self._require_no_hidden_cluster()
         first = self.folders[0]
-        first.path.mkdir(parents=True, exist_ok=True)
-        first.lock_for_writing()
-        with hold_supervisor_pid_file(first.path / RUN_NAME):
-            create()
+        with remove_new_folders_on_failure(first.path), ExitStack() as on_failure:
+            on_failure.callback(first.release)
+            first.path.mkdir(parents=True, exist_ok=True)
+            first.lock_for_writing()
+            with hold_supervisor_pid_file(first.path / RUN_NAME):
+                create()
+            on_failure.pop_all()
         self._read_all_folders(HostFolder.lock_and_scan, SPIN_UP_TIMEOUT_S)
 
     def _choose_current_host_files(self) -> None:

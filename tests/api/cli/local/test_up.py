@@ -1,5 +1,6 @@
-"""Certificates of nodes on the command line."""
+"""Certificates of nodes on the command line, and what a refused first start leaves behind."""
 
+import os
 import ssl
 from pathlib import Path
 
@@ -24,3 +25,24 @@ def test_a_certificate_has_the_role_of_its_node(tmp_path: Path, arguments: list[
         return
     assert done.exit_code == 0, done.output
     assert peer_role(ssl.PEM_cert_to_DER_cert(file.read_text())) == role
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "init {} --address 127.0.0.1",
+        "up {} --address 127.0.0.1",
+        "up {} --copies 5",
+        f"up {{}} --public-url https://localhost --tls-cert {__file__} --tls-key {__file__}",
+        pytest.param("up {} --address 127.0.0.1 --detach", marks=pytest.mark.probe),
+        f"backup restore {os.devnull} {{}}",
+    ],
+)
+def test_a_refused_creation_leaves_no_folder_or_file(tmp_path: Path, line: str, exists: bool) -> None:
+    folder = tmp_path / "new" / "data"
+    if exists:
+        folder.mkdir(parents=True)
+    done = CliRunner().invoke(main, line.format(folder).split())
+    assert done.exit_code in (1, 7), done.output
+    assert sorted(tmp_path.rglob("*")) == [folder.parent, folder] * exists

@@ -113,7 +113,7 @@ def test_a_corrupt_snapshot_is_not_restored(old: Path, tmp_path: Path, place: in
     (tmp_path / "file").write_bytes(data)
     refused = as_json("restore", tmp_path / "file", tmp_path / "new", code=CommandExit.CORRUPT)
     assert refused["error"]["code"] == "SnapshotDamaged"
-    assert [path.name for path in (tmp_path / "new").iterdir()] == ["run"]
+    assert not (tmp_path / "new").exists()
 
 
 def test_a_file_that_is_no_snapshot_is_refused(tmp_path: Path) -> None:
@@ -185,7 +185,6 @@ def test_a_failed_restore_leaves_no_cluster(old: Path, tmp_path: Path) -> None:
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == [
         "cluster.key",
         "credentials.json",
-        "run",
         "tls",
     ]
 
