@@ -19,7 +19,8 @@ from api.cli.local.host_options import (
     public_access_options,
 )
 from api.cli.metadata.full_backup import run_option
-from api.cli.options import dir_option, directory_argument, json_option
+from api.cli.metadata.recover import recover
+from api.cli.options import dir_option, directory_argument, json_option, yes_option
 from api.cli.output import print_json, print_message
 from api.cli.printer import Printer
 from api.client.endpoint import cluster_directory
@@ -29,8 +30,7 @@ from api.host.backup.opening import is_full_backup_destination
 from api.host.backup.verify_metadata import BackupContents, VerifiedAccessKey, print_lost_access_keys
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
-from api.migration.minio.server.folders import folders_for_restore
-from api.migration.minio.server.ranges import expand_ranges
+from api.migration.minio.server.folders import folder_for_rollback, folders_for_restore
 from api.operator.admin.check.text import SHOWN_MAX, object_display_name
 from cluster.config import Config, Identity
 from cluster.exit_codes import CommandExit
@@ -45,9 +45,7 @@ from cluster.text import human_bytes, plural
 @click.argument("file", metavar="BACKUP")
 @directory_argument(required=True)
 @click.argument("additional_folders", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
-@click.option(
-    "--server", is_flag=True, help="Restore into the folders of `trilith server`, and stop the cluster afterwards."
-)
+@click.option("--server", is_flag=True, help="Restore into the folders of `trilith server`.")
 @click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -81,6 +79,7 @@ from cluster.text import human_bytes, plural
     "Number of disks to create in the cluster folder (default 3, or as many as its erasure coding needs; "
     "none for a backup file)."
 )
+@yes_option
 @json_option
 def restore(
     file: str,
@@ -94,6 +93,7 @@ def restore(
     no_read: bool,
     lose_chunks: bool,
     hosts_first: bool,
+    yes: bool,
     as_json: bool,
     **options: Any,
 ) -> None:
@@ -106,7 +106,9 @@ def restore(
     \b
     trilith backup restore /backup --server '/mnt/drive{1...4}' --cluster-key-file cluster.key
 
-    A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`.
+    A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`. With
+    --server, the command instead rolls the stopped server back to that file. It first shows what will be lost, and asks
+    for confirmation.
     """
     if additional_folders and not server:
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
@@ -114,15 +116,27 @@ def restore(
         raise click.UsageError(
             "--server derives the layout from the folders; pass the other options to `trilith server` instead"
         )
-    if server and not is_full_backup_destination(file) and Path(file).is_file():
-        key = [f"--cluster-key-file={cluster_key_file}"] if cluster_key_file else []
-        where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
-        advice = f"To go back to it, stop the server and run: trilith recover {where}"
-        raise click.UsageError(f"this backup has only the metadata. {advice}")
+    is_full = is_full_backup_destination(file)
+    if not is_full:
+        Path(file).stat()  # raises FileNotFoundError for a mistyped path, before the options are checked
+        if run_name or no_read or lose_chunks or hosts_first or options["disks"]:
+            raise click.UsageError("--run, --no-read, --lose-chunks, --hosts-first and --disk are for a full backup")
+    if server and not is_full:
+        click.get_current_context().invoke(
+            recover,
+            directory=str(folder_for_rollback((directory, *additional_folders))),
+            backup=file,
+            owner=file,
+            cluster_key_file=cluster_key_file,
+            credentials_file=credentials_file,
+            lose_encrypted=lose_encrypted,
+            yes=yes,
+            as_json=as_json,
+        )
+        return
     volumes = folders_for_restore((directory, *additional_folders)) if server else []
     first = cluster_directory(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
-    is_full = is_full_backup_destination(file)
     spec = start_as_owner(
         build_host_spec(first, options | ({"member_dir": tuple(map(str, volumes))} if server else {}))
     )
@@ -157,11 +171,6 @@ def restore(
             _print_full_restore_result(config, folder, full.restore_content(config), is_server=server, as_json=as_json)
         return
     path = readable_input_path(Path(file))
-    path.stat()  # raises FileNotFoundError for a mistyped path, before the options are checked
-    if run_name or no_read or lose_chunks or hosts_first or server or spec.disks:
-        raise click.UsageError(
-            "--run, --no-read, --lose-chunks, --hosts-first, --server and --disk are for a full backup"
-        )
     planned = replace(spec.shape(), chunkds=spec.chunkds or 0)
     made, found = restore_metadata_backup(
         path, folder, planned, key_file, credentials_file, lose_encrypted=lose_encrypted

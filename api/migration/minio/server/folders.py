@@ -17,6 +17,7 @@ from api.host.spec import HostSpec
 from api.migration.minio.server.ranges import expand_ranges
 from cluster.config import FILE_NAME, Config
 from cluster.errors import Refused, suppress_refused
+from cluster.host_files import is_server_folder
 from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import passwd_entry
 from cluster.local.create import DRAFT_NAME, require_utf8_path
@@ -203,3 +204,16 @@ def folders_for_restore(arguments: Sequence[str]) -> list[Path]:
             )
             raise Refused("FolderNotEmpty", f"{one} already contains data of a cluster. Nothing was created. {advice}")
     return folders
+
+
+def folder_for_rollback(arguments: Sequence[str]) -> Path:
+    """Return a cluster folder of the server on the given drives, for a rollback to a backup file. Raises Refused
+    (NoDisk) if none of them has been used by a server."""
+    for one in cluster_folders(expand_folder_arguments(arguments)):
+        if is_server_folder(one):
+            return one
+    raise Refused(
+        "NoDisk",
+        "a backup file has only the metadata, and these folders have no data of a server. Give the server's old "
+        "folders, or restore a full backup",
+    )
