@@ -23,6 +23,7 @@ from pathlib import Path
 from pytest import ExitCode  # noqa: PT013
 
 from tests.parts import FULL
+from tests.reaper import continue_below_reaper
 from tests.results import attempts_in, commit_of, latest_in, results_folder
 
 PASSED, PASSED_WITH_SKIPS = "passed", "passed, with skips"
@@ -69,6 +70,8 @@ class Results:
 
 def interrupt(process):
     """Act as Ctrl-C does, which reaches pytest, its workers and this process."""
+    for number in (signal.SIGTERM, signal.SIGHUP):  # a signal to the process group also arrives through the reaper
+        signal.signal(number, signal.SIG_IGN)
     workers = Path(f"/proc/{process.pid}/task/{process.pid}/children")
     with suppress(OSError):
         for pid in (*map(int, workers.read_text().split()), process.pid):
@@ -131,4 +134,5 @@ def main(arguments=None):
 
 
 if __name__ == "__main__":
+    continue_below_reaper()
     sys.exit(main())

@@ -28,6 +28,7 @@ from pytest import ExitCode  # noqa: PT013
 
 from chaos.sim.simulate_whole import SeedRequest, simulate
 from tests.parts import SIM_SEED
+from tests.reaper import continue_below_reaper
 from tests.results import attempts_in, git, results_folder
 
 CLEANUP_S = 60
@@ -146,4 +147,5 @@ def main(arguments=None):
 
 
 if __name__ == "__main__":
+    continue_below_reaper()
     sys.exit(main())

@@ -111,6 +111,32 @@ def test_results_count_only_for_the_commit_that_the_working_tree_equals(run):
     assert run() == (0, "abc", "passed")
 
 
+DETACHING = """
+import signal, subprocess
+stubborn = subprocess.Popen(["sh", "-c", "sleep 600 & echo $!; wait"], stdout=-1, start_new_session=True)
+pathlib.Path(".git/left").write_text(f"{stubborn.pid} {int(stubborn.stdout.readline())}")
+stubborn.send_signal(signal.SIGSTOP)
+"""
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        "os.killpg(0, signal.SIGINT); signal.pause()",
+        "os.killpg(0, signal.SIGTERM)",
+        "os.killpg(0, signal.SIGHUP)",
+        "os.kill(os.getpgid(0), signal.SIGTERM); signal.pause()",
+        "os._exit(1)",
+    ],
+)
+def test_a_run_leaves_no_process_behind_however_it_ends(run, end):
+    line = ["env", "--default-signal", sys.executable, "-m", "tests.full", "nodes", "--workers=1"]
+    variables = os.environ | {"IN_B": DETACHING + end, "AT_IMPORT": ""}
+    done = subprocess.run(line, env=variables, capture_output=True, text=True, start_new_session=True, check=False)
+    assert (done.returncode, "This run took" in done.stdout) == (1, True), done.stderr
+    assert [Path("/proc", pid).exists() for pid in Path(".git/left").read_text().split()] == [False, False]
+
+
 def test_ci_counts_a_skip_as_a_failure(run):
     assert run(in_b="pytest.skip('needs root')")[0] == 0
     done = subprocess.run([sys.executable, "-m", "pytest", "--no-skips"], capture_output=True, text=True, check=False)
