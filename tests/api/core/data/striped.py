@@ -48,11 +48,7 @@ def file_of(o, fragment):
 
 @contextmanager
 def skipping_as_slow(o, number):
-    """The reads inside must skip this daemon because it is slow, before its transfer fails.
-
-    On a busy machine healthy holders count as slow too, and a read may then wait for a hanging one. So a test with a
-    short `slow_replica_s` keeps the usual `transfer_idle_s`, which ends that wait.
-    """
+    """The reads inside must skip this daemon because it is slow, before its transfer fails."""
     with capture_logs() as logs:
         yield
     name = o.disks.clients[number].name
