@@ -32,7 +32,7 @@ def complete(*words: str, **environment: str) -> list[str]:
 @pytest.mark.parametrize(
     ("words", "found"),
     [
-        (("sta",), ["plain,stat", "plain,status"]),
+        (("sta",), ["plain,standby", "plain,stat", "plain,status"]),
         (("ls", "--vers"), ["plain,--versions"]),
         (("node", "re"), ["plain,remove", "plain,replace", "plain,restart"]),
         (("member", "move-leader", "--di"), ["plain,--dir"]),  # a program of another package
