@@ -79,7 +79,7 @@ def replace_in_all_modules(old: object, new: object) -> None:
 
 
 def _product_modules() -> Iterator[ModuleType]:
-    return (module for name, module in [*sys.modules.items()] if name.partition(".")[0] in PACKAGES)
+    return (one for name, one in [*sys.modules.items()] if one is not None and name.partition(".")[0] in PACKAGES)
 
 
 def _replace_system_calls() -> None:
