@@ -13,9 +13,10 @@ A file is used only after every byte has been verified: the footer against its o
 BLAKE3 in the manifest, each row against its checksum, and all rows against the set hash.
 """
 
+import heapq
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from cluster.disk import sync_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
 from metaraft.journal.records import HEADER_BYTES, decode_header
+from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.model import DEFAULT_SPACE, Disk
 from metaraft.protocol.named_keys import NamedKey
@@ -83,6 +85,22 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     def date_ms(self) -> int:
         """The date of the saved state."""
         return self.state_time_ms + self.date_offset_ms
+
+
+def sort_backups[T](backups: Iterable[T], manifest_of: Callable[[T], Manifest], now_ms: int) -> list[T]:
+    """Return backups in the order in which they were made, even if a clock was wrong.
+
+    State time orders the backups of one cluster. It stays ahead after a wrong clock, so only dates can order those of
+    different clusters. A backup with a date in the future directly follows its predecessor.
+    """
+
+    def date_ms(backup: T) -> int:
+        return found if (found := manifest_of(backup).date_ms) <= now_ms + TOLERANCE_MS else 0
+
+    by_cluster: dict[str, list[T]] = {}
+    for backup in sorted(backups, key=lambda one: (manifest_of(one).state_time_ms, manifest_of(one).index)):
+        by_cluster.setdefault(manifest_of(backup).cluster_id, []).append(backup)
+    return [*heapq.merge(*by_cluster.values(), key=date_ms)]
 
 
 class BackupContents(msgspec.Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -19,7 +20,7 @@ from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux
 from cluster.text import human_bytes, plural
-from metaraft.backup.backup_file import Manifest, read_manifest
+from metaraft.backup.backup_file import Manifest, read_manifest, sort_backups
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
@@ -140,7 +141,7 @@ def _find_backup_files(folder: Path) -> list[tuple[Path, Manifest]]:
         except (TrilithError, OSError) as error:
             if not isinstance(error, TrilithError) or error.code != "NotASnapshot":
                 print_message(f"warning: {escape_for_terminal(str(error))}")
-    return sorted(found, key=lambda each: each[1].state_time_ms)
+    return sort_backups(found, lambda each: each[1], int(1000 * time.time()))
 
 
 @click.command(short_help="Verify a full backup or a backup file.")

@@ -8,6 +8,7 @@ import errno
 import os
 import re
 import secrets
+import time
 import zlib
 from collections.abc import Buffer, Iterable, Iterator
 from contextlib import suppress
@@ -28,7 +29,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.limits import MIB
 from cluster.sealing import ClusterKeys, PreviousKey, key_id
 from cluster.sorted_records import split_records
-from metaraft.backup.backup_file import Manifest
+from metaraft.backup.backup_file import Manifest, sort_backups
 
 RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")
 
@@ -252,7 +253,7 @@ class Destination:
                 return None
 
         found = filter(None, map_in_threads(read, self.run_names()))
-        return sorted(found, key=lambda run: (run.metadata.state_time_ms, run.metadata.index))
+        return sort_backups(found, lambda run: run.metadata, int(1000 * time.time()))
 
     def choose_backup_run(self, name: str | None) -> RunManifest:
         """Return the backup run with this name, or the newest run if `name` is None. Raises Refused (NoSuchRun) if

@@ -5,6 +5,7 @@ import os
 import shutil
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -17,10 +18,12 @@ from metaraft.backup.backup_file import (
     decode_footer,
     encode_footer,
     read_manifest,
+    sort_backups,
     verify_backup_file,
 )
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.locks import DAY_MS
 from metaraft.rows.schema import SCHEMA
 from tests.metaraft.databases import CLUSTER, open_store
 from tests.metaraft.metadata import disk_id
@@ -143,3 +146,20 @@ def test_any_changed_field_changes_the_footer(good: Path) -> None:
     assert decode_footer(footer, "f") == read_manifest(good)
     for one, other in itertools.pairwise([manifest(index=n) for n in range(5)]):
         assert encode_footer(one) != encode_footer(other)
+
+
+@pytest.mark.parametrize(
+    "made",  # cluster, state time and date, in days, in the true order; today is day 9
+    [
+        [("old", 1, 1), ("old", 366, 366), ("old", 367, 3)],
+        [("old", 1, 1), ("old", 367, 3), ("restored", 4, 4)],
+        [("old", 1, 1), ("old", 366, 366), ("restored", 4, 4)],
+        [("old", 367, 3), ("old", 369, 5), ("restored", 368, 6)],
+    ],
+)
+def test_backups_keep_their_order_after_a_clock_that_was_ahead(made):
+    def manifest_of(backup):
+        cluster_id, state_days, days = backup
+        return SimpleNamespace(cluster_id=cluster_id, index=1, state_time_ms=state_days * DAY_MS, date_ms=days * DAY_MS)
+
+    assert sort_backups(made[::-1], manifest_of, 9 * DAY_MS) == made
