@@ -5,6 +5,7 @@ Members only store these values, and never see a key in plain text.
 """
 
 import re
+from typing import ClassVar
 
 import msgspec
 
@@ -82,7 +83,8 @@ class KeyVersionUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Counts the object `versions` and `uploads` whose keys are wrapped by one version of a named key.
 
     `held` counts the object versions with a legal hold, and `retained` counts those with a retention. No retention
-    lasts beyond `until_ms`.
+    lasts beyond `until_ms`, except for those that an unsynchronized clock may have dated too early. Their periods have
+    passed at the running time `running_until_ms` (`metaraft.protocol.clock`).
     """
 
     key_id: str
@@ -92,6 +94,9 @@ class KeyVersionUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     held: int = 0
     retained: int = 0
     until_ms: int = 0
+    running_until_ms: int = 0
+
+    added: ClassVar = {"running_until_ms": 7}
 
     @property
     def total(self) -> int:

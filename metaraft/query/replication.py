@@ -16,7 +16,7 @@ from metaraft.protocol.queries.replication import (
 from metaraft.protocol.replication import BacklogEntry, Link
 from metaraft.protocol.slices import SKIPPED_ROWS_MAX
 from metaraft.rows import replication as stored
-from metaraft.rows.lookups import feature_level, find_bucket
+from metaraft.rows.lookups import feature_level, find_bucket, read_cluster_state
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import Reader, prefix_range_end, versions_prefix
 from metaraft.rows.slices import work_share_for_query
@@ -58,7 +58,13 @@ def _disabled_links(rows: Reader, links: Iterable[Link]) -> tuple[int, ...]:
 def _links_with_oldest_waiting_time(
     rows: Reader, space: int, links: Iterable[Link]
 ) -> tuple[tuple[Link, int | None], ...]:
-    return tuple((link, stored.oldest_backlog_entry_ms(rows, space, link.link_id)) for link in links)
+    def waiting_since_ms(link: Link) -> int | None:
+        if (since_ms := stored.oldest_backlog_entry_ms(rows, space, link.link_id)) is None:
+            return None
+        state = read_cluster_state(rows)  # a clock that was ahead may have dated the entry in the future
+        return since_ms if since_ms <= state.date_ms else state.date_ms - state.age_ms(since_ms)
+
+    return tuple((link, waiting_since_ms(link)) for link in links)
 
 
 def list_replication_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:

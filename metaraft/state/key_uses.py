@@ -56,10 +56,13 @@ def _add_to_key_use_count(counters: Counters, row: Version | Upload, encryption:
         use = replace(use, versions=use.versions + step)
         if row.lock is not None and row.lock.hold:
             use = replace(use, held=use.held + step)
-        if row.lock is not None and row.lock.retention is not None:
-            retained = use.retained + step
-            until_ms = max(use.until_ms, row.lock.retention.until_ms) if retained else 0
-            use = replace(use, retained=retained, until_ms=until_ms)
+        if row.lock is not None and (retention := row.lock.retention) is not None:
+            use = replace(use, retained=use.retained + step, until_ms=max(use.until_ms, retention.until_ms))
+            if step > 0 and retention.dated_ms and (clock := counters.state.clock) is not None:
+                end_ms = clock.running_ms + retention.until_ms - retention.dated_ms
+                use = replace(use, running_until_ms=max(use.running_until_ms, end_ms))
+            if not use.retained:
+                use = replace(use, until_ms=0, running_until_ms=0)
     assert min(use.versions, use.uploads, use.held, use.retained) >= 0, "only what was added is removed"
     if use.total:
         counters.rows.put(row_key, encode_row(use))

@@ -25,10 +25,17 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     RotateNamedKey,
 )
-from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID_PATTERN, NamedKey, invalid_key_name_message
+from metaraft.protocol.named_keys import (
+    DEFAULT_KEY,
+    KEY_ID_PATTERN,
+    KeyVersionUsage,
+    NamedKey,
+    invalid_key_name_message,
+)
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import find_named_key, named_key_row_key, named_key_rows, named_key_use_counts
+from metaraft.rows.schema import State
 from metaraft.state.counters import Counters
 
 
@@ -95,7 +102,7 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
     if key.name == DEFAULT_KEY:
         return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} cannot be removed; it can be rotated")
     uses = named_key_use_counts(counters.rows, key)
-    if any(use.held or use.until_ms > counters.state.passed_ms for use in uses):
+    if any(_is_locked(counters.state, use) for use in uses):
         return refused("ObjectLocked", f"versions under a retention or a legal hold use the key {key.name!r}")
     if uses and not command.in_use:
         versions, uploads = sum(use.versions for use in uses), sum(use.uploads for use in uses)
@@ -123,3 +130,12 @@ def _key_changed_error(key: NamedKey) -> Failed:
 
 def _no_such_key(name: str) -> Failed:
     return refused("NoSuchNamedKey", f"there is no key {name[:200]!r}")
+
+
+def _is_locked(state: State, use: KeyVersionUsage) -> bool:
+    """Return whether a legal hold or a retention may protect a version that uses the key."""
+    if use.held or use.until_ms > state.passed_ms:
+        return True
+    if (clock := state.clock) is None:
+        return False
+    return use.running_until_ms > clock.running_ms and any(one.lead_ms < 0 for one in clock.ranges)

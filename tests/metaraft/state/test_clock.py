@@ -13,18 +13,26 @@ from metaraft.protocol.commands.backups import (
     SetBackupSchedule,
     StartBackup,
 )
-from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetRetention
+from metaraft.protocol.commands.named_keys import AddNamedKey, RemoveNamedKey
 from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.commands.steward import ConfirmClock
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.inventory import Inventory, InventoryDefinition
 from metaraft.protocol.jobs import JobStarter
 from metaraft.protocol.locks import DAY_MS, BucketLock, DefaultRetention, Lock, Retention
 from metaraft.protocol.model import Replicated, VersionSelector
+from metaraft.protocol.named_keys import KeyVersion
+from metaraft.protocol.queries.replication import ListLinks
+from metaraft.protocol.replication import ReplicationRoute, ReplicationRuleSet
 from metaraft.protocol.results import Failed
+from metaraft.protocol.targets import Target
 from metaraft.rows.lookups import read_cluster_state
 from tests.metaraft.clock_leader import HOUR_MS, TEN_YEARS_MS, Leader
 from tests.metaraft.metadata import START_MS, put
+from tests.metaraft.state.key_commands import ID, put_under, wrapped
 
 IN_1970 = 60_000 - START_MS
 WRONG = [8 * HOUR_MS, -8 * HOUR_MS, 5 * DAY_MS, TEN_YEARS_MS, IN_1970]
@@ -115,6 +123,31 @@ def test_a_lying_time_server_ends_no_lock_even_if_the_lock_is_extended(longer_ms
     assert not isinstance(extended, Failed)
     server.run(2 * HOUR_MS)
     assert not server.can_delete(version)
+
+
+def test_the_key_of_a_version_stays_although_the_lock_was_dated_too_early():
+    server, remove = Server(is_trusted=True), RemoveNamedKey("k", in_use=True)
+    server.synchronize()
+    server.do(AddNamedKey("k", ID, KeyVersion(1, b"one")))
+    server.boot(21 * DAY_MS, IN_1970)
+    server.do(replace(put_under("k", wrapped()), bucket="locked", bucket_id=2))
+    server.synchronize()
+    assert server.do(remove).code == "ObjectLocked"
+    server.run(DAY_MS)
+    assert not isinstance(server.do(remove), Failed)
+
+
+def test_a_version_that_is_dated_ahead_has_waited_for_replication_since_it_was_written():
+    server = Server()
+    server.synchronize()
+    server.do(SetVersioning("b", "enabled"))
+    server.do(SetTarget(Target("t", "s3", "http://t")))
+    server.do(SetReplication("b", ReplicationRuleSet(b"x", ("t",), (ReplicationRoute("t"),))))
+    server.boot(0, TEN_YEARS_MS)
+    written_ms, _ = server.real_ms, server.date_ms()
+    server.synchronize()
+    server.run(HOUR_MS)
+    assert [since_ms for _, since_ms in server.metadata.ask(ListLinks()).links] == [written_ms]
 
 
 @pytest.mark.parametrize("seed", range(12))
