@@ -199,7 +199,8 @@ class BodyReceiver:
         upload is waiting for such a buffer.
         """
         buffer = self._buffer
-        if buffer is None or trio.current_time() < self._held_since + HOLD_S_MAX:
+        # A buffer is empty while its first bytes are being read from a spool.
+        if buffer is None or not self._filled or trio.current_time() < self._held_since + HOLD_S_MAX:
             return False
         if (buffer.size == SMALL_BYTES and not buffer.has_waiters) or not self._may_cut_chunk_early():
             return False

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from api.core.data import receiver, spool
-from api.core.data.buffers import SMALL_BYTES
+from api.core.data.buffers import SMALL_BYTES, Buffer
 from cluster.errors import Unavailable
 from cluster.fairness import drive_stalled_at
 from cluster.limits import CHUNK_BYTES, DRIVE_WAIT_S, MIB, Limits
@@ -115,3 +115,19 @@ async def test_a_stalled_drive_sends_an_upload_to_memory_soon_and_is_awaited_for
         drive_stalled_at.set(math.inf)
         assert await w.fetch(await w.store(data)) == data
         assert timeouts_s == {"_write": w.config.timings.slow_replica_s, "read": DRIVE_WAIT_S}
+
+
+async def test_a_spool_that_is_read_slowly_makes_no_empty_chunk(tmp_path, monkeypatch):
+    data, take = random_bytes(100_000), spool.Spool.take
+
+    def take_after_memory_was_requested(self, most):
+        with monkeypatch.context() as patch:
+            patch.setattr(receiver, "HOLD_S_MAX", 0.0)
+            patch.setattr(Buffer, "has_waiters", True)
+            w.writer._free_buffers_for_waiting_transfers()
+        return take(self, most)
+
+    monkeypatch.setattr(spool.Spool, "take", take_after_memory_was_requested)
+    async with scarce_memory(tmp_path) as w:
+        found = await w.store_body(packets(data), len(data))
+        assert (chunk_lengths(found), await w.fetch(found)) == ([len(data)], data)
