@@ -16,9 +16,9 @@ BLOCK_BYTES = 64 * KIB
 CHUNK_BYTES = 8 * MIB
 """The largest size of a chunk. Objects are split at multiples of this size."""
 
-SMALL_WRITE_BYTES_MAX = MIB
+SMALL_WRITE_BYTES_MAX = CHUNK_BYTES - 1
 """The largest write that may use the reserve of a full drive. Backup programs write locks and indexes before they
-delete anything."""
+delete anything, and an index of restic has several MiB."""
 
 SLOW_UPLOAD_BYTES_PER_S = 512 * KIB
 """The rate below which an upload is slow. A faster client fills the smallest chunk buffer within two seconds."""
@@ -158,7 +158,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # Limits of the chunk daemons
     repair_host_bytes_per_s: int = 0  # repair traffic to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
-    disk_reserve_bytes: int = 256 * MIB  # free space that large chunks leave on a disk; small chunks leave half
+    disk_reserve_bytes: int = 256 * MIB  # free space that full chunks leave on a disk; the smallest leave half
     # Replicas verified per day after a client read; each costs 200 bytes of memory.
     verified_after_read_max: int | None = None
     # The cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.

@@ -22,7 +22,7 @@ than the one in the query.
 
 import math
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import batched, islice
 
@@ -169,6 +169,24 @@ class OrphanSweep:
                     deleted += await self._delete_orphans(node, ids)
         self._positions[node.disk_id] = start + width
         return deleted
+
+    async def delete_abandoned_chunks(self, chunk_ids: Sequence[bytes]) -> None:
+        """Delete the orphans among the chunks of failed uploads from all disks, without throttling.
+
+        Errors are only logged, because the periodic search finds what is left.
+        """
+
+        async def delete_from(node: ChunkClient) -> None:
+            try:
+                for batch in batched(chunk_ids, PAGE_CHUNKS, strict=False):
+                    if deleted := await self._delete_orphans(node, batch):
+                        _log.info("orphans_deleted", node=node.name, replicas=deleted)
+            except TrilithError as error:
+                _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
+
+        async with trio.open_nursery() as nursery:
+            for node in self._nodes.responding_daemons():
+                nursery.start_soon(delete_from, node)
 
     async def _delete_orphans_in_batches(self, node: ChunkClient, ids: Iterable[bytes]) -> int:
         deleted = 0

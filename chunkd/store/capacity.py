@@ -20,7 +20,7 @@ from chunkd.protocol.messages import Count
 from chunkd.store.layout import Layout, list_spaces, replace_both_file_copies
 from cluster.disk import Disk, describe_inode_shortage, write_file
 from cluster.errors import UNDECODABLE, Refused
-from cluster.limits import Limits
+from cluster.limits import CHUNK_BYTES, Limits
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
 from cluster.twin_files import duplicate_file_paths, read_duplicated_file
@@ -116,17 +116,19 @@ class Capacity:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
 
-    def reserve_bytes(self, limits: Limits, free: int, *, is_small: bool = False) -> int:
+    def reserve_bytes(self, limits: Limits, free: int, length: int = CHUNK_BYTES) -> int:
         """Return how many of the `free` bytes that `total_and_free_bytes` has just returned a put must leave.
 
+        The reserve shrinks with the `length` of the chunk, so the writes that fill a disk leave space for smaller ones.
         On the drive of a member, chunks stop before the member would refuse to commit them.
         """
         total, volume_free = self.volume_space
-        own, member = limits.disk_reserve_bytes, limits.member_reserve_bytes(total)
-        if is_small:
-            own, member = own // 2, min(member, 2 * limits.member_floor_bytes(total))
-        is_near = volume_free < 2 * member
-        return max(own, member - (volume_free - free)) if is_near and self.shares_drive_with_member() else own
+        most, least = limits.disk_reserve_bytes, limits.disk_reserve_bytes // 2
+        member = limits.member_reserve_bytes(total)
+        if volume_free < 2 * member and self.shares_drive_with_member():
+            most = max(most, member - (volume_free - free))
+            least = max(least, min(member, 2 * limits.member_floor_bytes(total)) - (volume_free - free))
+        return least + (most - least) * length // CHUNK_BYTES
 
     def describe_why_disk_is_full(self, free: int, limits: Limits) -> str:
         """Return a message that explains why the disk is full, given its free bytes."""

@@ -52,7 +52,7 @@ from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, Unverifie
 from cluster.disk import DISK_FULL_ERRNOS, Disk, is_on_fuse, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
-from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, SMALL_WRITE_BYTES_MAX, Limits, Timings
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.twin_files import duplicate_file_paths
@@ -443,23 +443,23 @@ class Store:
                 layout.create_space_folders(self._disk, self._layout, space)
             self._spaces.add(space)
 
-    def _writable_bytes(self, *, is_small: bool = False) -> int:
+    def _writable_bytes(self, length: int) -> int:
         free = self.capacity.total_and_free_bytes()[1]
-        return free - self.capacity.reserve_bytes(self._limits, free, is_small=is_small)
+        return free - self.capacity.reserve_bytes(self._limits, free, length)
 
     def _lacks_space_for_chunk(self) -> bool:
-        return self._writable_bytes() < CHUNK_BYTES + DATA_OFFSET
+        return self._writable_bytes(CHUNK_BYTES) < CHUNK_BYTES + DATA_OFFSET
 
     def _reserve_bytes(self, length: int, largest: int = 0) -> None:
         """Reserve space for a put, emptying the trash and compacting if needed. For a batch, `largest` is the length of
         its largest chunk. Raises Unavailable (DiskFull)."""
-        needed, is_small = length + DATA_OFFSET, (largest or length) <= SMALL_WRITE_BYTES_MAX
+        needed, largest = length + DATA_OFFSET, largest or length
 
         def enough() -> bool:
-            return self._writable_bytes(is_small=is_small) - self._reserved_bytes >= needed
+            return self._writable_bytes(largest) - self._reserved_bytes >= needed
 
         def reserve() -> bool:
-            free = self._writable_bytes(is_small=is_small)
+            free = self._writable_bytes(largest)
             with self._guard:
                 if free - self._reserved_bytes < needed:
                     return False

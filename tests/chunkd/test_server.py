@@ -292,7 +292,7 @@ async def test_a_full_disk_refuses_puts_and_serves_reads(tmp_path: Path) -> None
     disk = FaultyDisk()
     async with daemon(make_config(tmp_path, limits=Limits(disk_reserve_bytes=1 << 20)), disk) as (client, _):
         chunk_id = await put(client, b"kept")
-        for size, disk.free_bytes in ((10, 1 << 19), (2 * PIECE_BYTES, 2 * PIECE_BYTES + (1 << 20))):
+        for size, disk.free_bytes in ((10, 1 << 19), (2 * PIECE_BYTES, 2 * PIECE_BYTES + (1 << 19))):
             with pytest.raises(Unavailable) as raised:
                 await put(client, random_bytes(size))
             assert raised.value.code == "DiskFull"

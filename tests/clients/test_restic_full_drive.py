@@ -30,6 +30,8 @@ def test_restic_prunes_on_a_full_drive(tmp_path):
         assert (running.returncode, errors) == (0, ""), line
 
     (source := tmp_path / "source").mkdir()
+    for number in range(40_000):  # makes an index of about 2 MiB, which the prune must write again
+        (source / f"small-{number}").write_text(str(number))
     with Drives(tmp_path) as drives:
         drive = drives.mount("drive", "ext4", 40 * GIB)  # so large that the member's reserve exceeds the disk's
         with Server(drive / "data", enter=drives.enter, new=True) as server:

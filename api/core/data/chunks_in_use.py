@@ -3,6 +3,7 @@
 Processes and the steward exchange messages through the relay (`api.core.data.relay`):
 
 * A write that finds no free space waits while there is garbage, and its process reports that.
+* A large upload that fails while a disk is nearly full publishes the ids of its chunks, which no metadata row lists.
 * Before the steward deletes recent garbage, it publishes an inquiry. Each process with transfers responds with the
   chunks that they use, and the steward keeps those chunks.
 
@@ -21,7 +22,7 @@ import trio
 
 from api.core.data.nodes import Nodes
 from api.core.data.relay import send_relay_request
-from chunkd.protocol.messages import RELAY_KEPT_S, RelayRequest
+from chunkd.protocol.messages import RELAY_KEPT_S, NodeStatus, RelayRequest
 from cluster.errors import TrilithError
 from cluster.idle import TICK_S, sleep_until_next_poll
 from cluster.limits import MIB, Limits, Timings
@@ -39,6 +40,9 @@ SPACE_WAIT_S_MAX = 25.0
 
 _STATUS_DELAY_S = 3.0
 """How long a write keeps waiting after the last garbage is gone, until disks and members report their new space."""
+
+ABANDONED_TOPIC = "abandoned-chunks"
+"""The relay topic on which each message has the concatenated chunk ids of one failed upload."""
 
 _RESPONSE_BYTES_MAX = 2 * MIB
 _INQUIRIES, _REPORTS, _WAITING = "chunk-inquiries", "chunks-in-use", "space-needed"
@@ -138,6 +142,16 @@ class SpaceWaits:
                 return
         raise refusal
 
+    async def report_abandoned_chunks(self, chunk_ids: list[bytes]) -> None:
+        """Let the steward delete the chunks of a failed upload immediately, if a disk needs their space."""
+        if self._nodes.space.level >= EARLY_COLLECTION_LEVEL and self._nearly_full_disks():
+            with suppress(TrilithError):  # the sweep for orphans finds the chunks later
+                await send_relay_request(self._nodes, RelayRequest(ABANDONED_TOPIC, b"".join(chunk_ids)))
+
+    def _nearly_full_disks(self) -> list[NodeStatus]:
+        statuses = (one.status for one in self._nodes.status() if one.status is not None)
+        return [one for one in statuses if self._limits.is_disk_nearly_full(one.bytes_total, one.bytes_free)]
+
     async def _request_space(self) -> bool:
         """Request an early garbage collection, and return whether any space is about to be freed."""
         if trio.current_time() >= self._polled_at + POLL_S:  # a drive can fill between two regular polls
@@ -145,11 +159,11 @@ class SpaceWaits:
                 for node in self._nodes.responding_daemons():
                     nursery.start_soon(self._nodes.read_status, node)
             self._polled_at = trio.current_time()
-        statuses = (one.status for one in self._nodes.status() if one.status is not None)
-        low = [one for one in statuses if self._limits.is_disk_nearly_full(one.bytes_total, one.bytes_free)]
-        garbage = await self._meta.read(ALL_GARBAGE)
-        if low and (garbage.chunks or garbage.has_trash) and not await self._nodes.space.is_paused():
-            await send_relay_request(self._nodes, RelayRequest(_WAITING, b"\1"))
-            return True
+        if (low := self._nearly_full_disks()) and not await self._nodes.space.is_paused():
+            garbage = await self._meta.read(ALL_GARBAGE)
+            has_garbage = garbage.chunks or garbage.has_trash
+            request = RelayRequest(_WAITING, b"\1" if has_garbage else b"", ABANDONED_TOPIC)
+            if (await send_relay_request(self._nodes, request)).messages or has_garbage:
+                return True
         # A disk that is low on space reports `nearly_full` only after it has emptied its trash and compacted its packs.
         return any(one.state == "ok" and not one.nearly_full for one in low)

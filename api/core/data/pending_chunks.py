@@ -101,6 +101,11 @@ class PendingChunks:
             except Unavailable as error:
                 refusal = error
 
+    @property
+    def count(self) -> int:
+        """The number of distinct chunks."""
+        return len(self._chunks)
+
     def chunk_ids(self) -> list[bytes]:
         """Return the ids of the replicas and fragments that this upload has stored or is storing."""
         return [file_id for chunk in self._chunks.values() for file_id, _ in chunk.files]

@@ -289,6 +289,8 @@ class Writer:
             upload.close()
             if stored is None or not stored.is_committed:
                 chunks.abandon(is_refused=is_refused)
+                if chunks.count > 1 and self._shared is not None:
+                    self._shared.nursery.start_soon(self._space_waits.report_abandoned_chunks, chunks.chunk_ids())
 
     @asynccontextmanager
     async def open_pending_chunks(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:

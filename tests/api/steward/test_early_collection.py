@@ -21,7 +21,7 @@ from tests.polling import until
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.slow
-LARGE = MIB + 1
+LARGE = CHUNK_BYTES
 
 
 @asynccontextmanager
@@ -66,17 +66,34 @@ async def test_a_refused_write_waits_for_the_space_of_an_overwritten_object(tmp_
             fill(o)
         if refused == "request":
             await until_full(o)
-        await o.put("a", data := random_bytes(LARGE + 1))
+        await o.put("a", data := random_bytes(LARGE))
         assert await o.get("a") == data
         await until(lambda: old not in replicas(o))
+
+
+@pytest.mark.parametrize("scheme", [Replicated(3), ErasureCoded(2, 1)])
+async def test_a_write_gets_the_space_of_an_upload_that_was_too_large(tmp_path, scheme):
+    async with collecting(tmp_path) as (o, _):
+        await o.do.buckets.create("films", o.call(), scheme)
+        await o.put("kept", kept := random_bytes(LARGE), "films")
+        needed = set(replicas(o))
+        for number, store in o.disks.stores.items():
+            o.disks.files[number].total_and_free_bytes = lambda _, store=store: (GIB, 2 * LARGE * (store.count < 3))
+        with pytest.raises(Unavailable) as raised:
+            await o.put("long", kept + random_bytes(8 * LARGE), "films")
+        assert raised.value.code == "NoSpace"
+        orphans = set(replicas(o)) - needed
+        await o.put("short", data := random_bytes(LARGE), "films")
+        assert (await o.get("short", "films"), await o.get("kept", "films")) == (data, kept)
+        await until(lambda: orphans and not orphans & set(replicas(o)))
 
 
 async def test_full_disks_take_small_writes_and_wait_only_for_garbage(tmp_path, monkeypatch):
     monkeypatch.setattr("api.core.data.chunks_in_use.SPACE_WAIT_S_MAX", wait_s := SPACE_WAIT_S_MAX / 10)
     async with collecting(tmp_path, has_steward=False) as (o, _):
-        fill(o, 2 * MIB)
+        fill(o, 4 * MIB)
         await until_full(o)
-        await o.put("index", random_bytes(MIB))
+        await o.put("index", random_bytes(3 * MIB))
         for has_garbage in (False, True):
             began = trio.current_time()
             with pytest.raises(Unavailable) as raised:

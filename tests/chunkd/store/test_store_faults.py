@@ -285,8 +285,10 @@ def test_on_the_drive_of_a_member_only_small_chunks_use_its_reserve(disk: Failin
     assert store.state()[0] == "ok"
     store.capacity.shares_drive_with_member = lambda: True
     assert "2.0 GiB are reserved for the metadata" in store.state()[1]
-    put(store, bytes(1 << 20))
-    for size, disk.free_bytes in (((1 << 20) + 1, 2 << 30), (10, 1 << 30)):
+    for size, free_mib in ((8 << 20, 2048), (4 << 20, 1536), (1 << 20, 1152), (10, 1024)):
+        disk.free_bytes = free_mib << 20
         with pytest.raises(Unavailable, match="the disk is full"):
             put(store, bytes(size))
+        if size > 10:
+            put(store, b"s" * (size * 3 // 4))
     store.close()

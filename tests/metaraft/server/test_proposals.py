@@ -265,7 +265,7 @@ def test_a_decoded_batch_stands_only_for_the_entry_that_was_proposed():
 
 
 @pytest.mark.parametrize(
-    ("size", "allows_small", "passes"), [(MIB, True, True), (MIB + 1, True, False), (1, False, False)]
+    ("size", "allows_small", "passes"), [(8 * MIB - 1, True, True), (8 * MIB, True, False), (1, False, False)]
 )
 def test_only_small_writes_use_the_reserve(size, allows_small, passes) -> None:
     command = PutPart(
