@@ -20,11 +20,13 @@ from metaraft.rows.schema import LEVEL
 def answer_matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
     """Return whether the model gives this answer to the query.
 
-    The `ended` field of a snapshot's version, which records when the version was overwritten or deleted, is ignored
-    because the model does not track it.
+    Two fields are ignored because the model does not track them: when a snapshot's version was overwritten or deleted
+    (`ended`), and the clock's ranges of dates.
     """
     if isinstance(answer, ObjectFound) and answer.version.ended:
         answer = replace(answer, version=replace(answer.version, ended=0))
+    if isinstance(answer, SpaceFound) and (clock := answer.space.clock):
+        answer = replace(answer, space=replace(answer.space, clock=replace(clock, ranges=())))
     return results_equal(expected_answer(model, query), answer)
 
 

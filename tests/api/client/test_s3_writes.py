@@ -51,7 +51,7 @@ class Store:
         assert query["versionId"] == "v"
         self.requests += 1
         new = parse_retention(xml.parse(body, "Retention"), NOW_S) if "retention" in query else self.retention
-        state, bypass = SimpleNamespace(passed_ms=NOW_S * 1000), BYPASS in headers
+        state, bypass = SimpleNamespace(passed_ms=NOW_S * 1000, clock=None), BYPASS in headers
         if (bypass and not self.may_bypass_governance_retention) or check_retention_not_weakened(
             state, self.retention, new, bypass=bypass
         ):

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from cluster.errors import OutcomeUnknown
+from cluster.limits import DRIVE_WAIT_S
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.retry import (
     ATTEMPT_TIMEOUT_S,
     DEADLINE_EXTENSION_KEPT_S,
-    DEADLINE_EXTENSION_S_MAX,
     ClusterView,
     CommitCall,
 )
@@ -29,10 +29,10 @@ def test_a_slow_sync_extends_a_running_commit_within_the_life_of_its_result():
     members.record_slow_sync(9.0, 1.0)
     members.record_slow_sync(0.0, 2.0)  # by a member that knows of none
     second = call.next(6.0)
-    assert (first.until, second.until) == (ATTEMPT_TIMEOUT_S, 5.0 + DEADLINE_EXTENSION_S_MAX)
+    assert (first.until, second.until) == (ATTEMPT_TIMEOUT_S, 5.0 + DRIVE_WAIT_S)
     before, after = (msgspec.msgpack.decode(one.body, type=Envelope) for one in (first, second))
     assert before.key == after.key
-    assert after.not_after_ms - before.not_after_ms == DEADLINE_EXTENSION_S_MAX * 1000 < RESULT_KEPT_MS
+    assert after.not_after_ms - before.not_after_ms == DRIVE_WAIT_S * 1000 < RESULT_KEPT_MS
     assert members.deadline_extension_s(1.0 + DEADLINE_EXTENSION_KEPT_S) == 0
     with pytest.raises(OutcomeUnknown):
         call.next(second.until)

@@ -79,6 +79,7 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
 ) -> None:
     horizon = Horizon(3_600_000, 180_000)
     collector = GarbageCollector(None, SimpleNamespace(workers=WorkerStates()), horizon, TIMINGS)
+    collector._catch_up._collected_ms = 0  # no round was missed before the start
     collector.run_round = rounds = Script(0, DOWN, 0, 0, 0, REPLACED, REPLACED)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_workers, [collector.worker(1)], TIMINGS)
