@@ -80,7 +80,7 @@ HOST_FILES = (
     HostFile("address.json"),
     HostFile("restored.json", is_needed=True, is_set_aside=True),
     HostFile("restoring"),
-    HostFile(STANDBY_FILE, is_needed=True, is_set_aside=True),
+    HostFile(STANDBY_FILE, is_needed=True),
     HostFile("joining.json"),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),

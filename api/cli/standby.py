@@ -33,6 +33,7 @@ from api.operator.schema import (
     StandbyList,
     StatusFacts,
 )
+from api.operator.standby.protocol import parse_standby_token
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.ports import is_loopback
@@ -73,6 +74,11 @@ def add(name: str, urls: tuple[str, ...], bandwidth: int, cluster: SelectedClust
         print_message("warning: only this machine can reach that address; --origin URL sets another one")
     elif any(url.startswith("http:") for url in remote):
         print_message("warning: without HTTPS, others on the network can read all data; see `trilith certificate`")
+    if not urls and parse_standby_token(added.token).is_fixed:
+        print_message(
+            "warning: that is the public URL. Once its name points to the promoted standby, the standby cannot fence "
+            "this site; --origin URL sets an address that stays with this site"
+        )
 
 
 @click.command("list")
@@ -152,14 +158,14 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
         _print_promoted_state(found) if force else print_message("the primary will stop serving its clients")
         confirm()
     while not (found := _request_promotion(home, PromotionRequest(force))).is_done:
-        print_message(
-            escape_for_terminal(f"catching up: {found.problem or f'{human_bytes(found.behind_bytes)} are left'}")
-        )
+        _print_promotion_progress(found)
         time.sleep(2)
     if not as_json:
         _print_promoted_state(found)
     _wait_until_primary(home)
     print_json(found) if as_json else click.echo("this site is the primary")
+    if not found.has_fenced:
+        print_message("warning: the old primary is not fenced, and serves clients if it runs; stop it if you can")
     print_message(
         f"point the clients to it. Background work is paused until you run: trilith resume --dir {shlex.quote(home)}"
     )
@@ -175,6 +181,14 @@ def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
         raise
 
 
+def _print_promotion_progress(found: Promotion) -> None:
+    left = found.problem or f"{human_bytes(found.behind_bytes)} are left"
+    primary = "the primary still serves clients"
+    if found.has_fenced:
+        primary = "the primary is fenced; `trilith standby remove NAME --force` there lets it serve again"
+    print_message(escape_for_terminal(f"catching up: {left} ({primary})"))
+
+
 def _print_promoted_state(found: Promotion) -> None:
     lines = [f"the standby has all changes up to {found.complete_until}; any later ones stay at the old primary"]
     if found.is_lossless:
@@ -184,6 +198,8 @@ def _print_promoted_state(found: Promotion) -> None:
             f"it knows of {plural(found.unapplied, 'later change')}:",
             *(f"  {one}" for one in found.unapplied_names),
         ]
+    if found.problem not in ("", found.damage):
+        lines.append(f"it has a problem: {found.problem}")
     for line in (*lines, *[f"warning: the standby is incomplete: {found.damage}"] * bool(found.damage)):
         click.echo(escape_for_terminal(line))
 

@@ -42,7 +42,7 @@ from cluster.local.hosts import (
 )
 from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
-from cluster.local.standby import REUSED_FOLDER, refuse_on_standby
+from cluster.local.standby import REUSED_FOLDER, TOKEN_VARIABLE, refuse_on_standby
 from cluster.local.stderr_echo import make_stderr_nonblocking
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
 from cluster.local.takeover import refuse_start_if_minio_data_unverified, refuse_unfinished_takeover
@@ -114,6 +114,8 @@ def _require_startable_folder(spec: HostSpec, folder: Path) -> None:
         raise Refused("NotPrimary", f"{folder} was becoming a standby; start `trilith server` with --standby to finish")
     if not spec.is_server:
         refuse_on_standby(folder, "start it with `trilith server` and all of its folders")
+        if os.environ.get(TOKEN_VARIABLE) and not os.path.exists(folder / FILE_NAME):
+            raise Refused("BadConfig", f"{TOKEN_VARIABLE} is set, but only `trilith server FOLDER` starts a standby")
     with suppress_refused("BadConfig"):
         config = load(folder / FILE_NAME)
         # A single-machine server skips the check for a copied folder, because it corrects the paths in its

@@ -614,8 +614,9 @@ class PromotionRequest(msgspec.Struct, forbid_unknown_fields=True):
 class Promotion(msgspec.Struct):
     """The state of a promotion.
 
-    `is_lossless` means that the old primary is fenced, and that the standby has applied all its changes. `unapplied`
-    counts the changes that the standby has received but not applied. `damage` says why content may be missing.
+    `has_fenced` means that the old primary has stopped serving, and `is_lossless` that the standby has also applied all
+    its changes. `unapplied` counts the changes that the standby has received but not applied. `damage` says why content
+    may be missing.
     """
 
     is_done: bool
@@ -625,6 +626,7 @@ class Promotion(msgspec.Struct):
     unapplied_names: list[str]
     damage: str
     problem: str
+    has_fenced: bool = False
     is_lossless: bool = False
 
 

@@ -13,6 +13,8 @@ from cluster.host_files import STANDBY_FILE
 REUSED_FOLDER = ".becoming-standby"
 """The subfolder that has a folder's old disk while the server becomes a standby (`api.host.standby.folders`)."""
 
+TOKEN_VARIABLE = "TRILITH_STANDBY"  # noqa: S105 - the name of a variable
+
 type StandbyStage = Literal["following", "promoting", "promoted", "done"]
 """`promoting` means that the next start turns the standby into the primary. A server that is `promoted` still has to
 fence the old primary."""

@@ -26,7 +26,14 @@ from metaraft.rows.standbys import PREDECESSOR_KEY
 from metaraft.state.conversion import start_bucket_conversion
 from metaraft.state.counters import Counters
 from metaraft.storage.database import ORIGIN_INDEX
-from metaraft.storage.inspect import FORMAT_KEY, AppliedRow, DatabaseFormat, read_database_identity, set_hash_to_bytes
+from metaraft.storage.inspect import (
+    FORMAT_KEY,
+    AppliedRow,
+    DatabaseFormat,
+    read_database_identity,
+    read_fingerprints_including_last_applied,
+    set_hash_to_bytes,
+)
 from metaraft.storage.member_folder import initial_membership, journal_directory, open_journal, store_directory
 
 type SchemeFitter = Callable[[Reader, Scheme, Bucket | None], Scheme]
@@ -45,7 +52,9 @@ def promote_database(database: Path, config: Config, disks: Sequence[Disk], fit:
         with translate_lmdb_errors(database), env.begin(write=True) as txn:
             if (old := read_database_identity(LmdbReader(txn), database)).cluster_id != config.cluster_id:
                 rows = LmdbRows(txn, int.from_bytes(old.set_hash))
-                predecessor = Predecessor(old.cluster_id, old.index, old.term, bool(read_cluster_state(rows).fenced_by))
+                was_fenced = bool(read_cluster_state(rows).fenced_by)
+                landmarks = read_fingerprints_including_last_applied(rows, old)
+                predecessor = Predecessor(old.cluster_id, old.index, old.term, was_fenced, landmarks)
                 reset_rows_without_disks(rows)
                 rows.put(PREDECESSOR_KEY, encode_row(predecessor))
                 rows.put(MEMBERSHIP_KEY, encode_row(initial_membership(config)))

@@ -58,12 +58,14 @@ class Standby(msgspec.Struct, frozen=True, array_like=True):
 
 class Predecessor(msgspec.Struct, frozen=True, array_like=True):
     """The primary that a promoted standby has replaced, and the last entry of its log that the standby had applied.
-    `was_fenced` means that the primary had stopped accepting writes by that entry."""
+    `was_fenced` means that the primary had stopped accepting writes by that entry. `landmarks` identify the history
+    up to that entry."""
 
     cluster_id: str
     index: int
     term: int
     was_fenced: bool
+    landmarks: tuple[Landmark, ...] = ()
 
 
 class LogRequest(msgspec.Struct, frozen=True, array_like=True):

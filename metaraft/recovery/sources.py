@@ -107,6 +107,8 @@ class MetadataSource:
     damage: str = ""
     log: ScannedLog = field(default_factory=lambda: ScannedLog("", ""))
     landmarks: tuple[Landmark, ...] = ()
+    is_fenced: bool = False
+    """Whether a standby had replaced the cluster at `start`."""
     is_fork: bool = False
     """Whether this source is from a fork (a copy of the cluster that has run on its own): its log history differs from
     that of most other sources."""
@@ -189,6 +191,7 @@ class _DatabaseSummary(msgspec.Struct):
     disk_ids: frozenset[str]
     members: Membership
     landmarks: tuple[Landmark, ...]
+    is_fenced: bool
 
 
 def examine_source(source: MetadataSource) -> MetadataSource:
@@ -307,6 +310,7 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
             frozenset(disk.disk_id.hex() for disk in all_disks(rows)),
             read_membership(rows) or NO_MEMBERS,
             read_fingerprints_including_last_applied(rows, stored),
+            bool(read_cluster_state(rows).fenced_by),
         )
 
 

@@ -4,12 +4,21 @@ import json
 import re
 import shutil
 import time
+from base64 import b64encode
+from hashlib import md5
 
 import pytest
 
+from api.client.endpoint import ConnectionSettings
+from api.client.s3 import S3Client
+from api.operator.standby import replica
+from api.operator.standby.content import StandbyContent
+from api.operator.standby.primary import StandbyCalls
 from api.operator.standby.protocol import CREDENTIAL, Fence, Hello, parse_standby_token
 from chaos.sim.machine.programs import boot
+from cluster.errors import Corrupt, Refused
 from metaraft.protocol.messages import encode
+from tests.driver import Http
 from tests.driver.commands import wait
 from tests.driver.standbys import (
     add_standby,
@@ -25,6 +34,7 @@ from tests.seeded import random_bytes
 pytestmark = pytest.mark.simulated
 
 QUICK_GARBAGE = {"horizon_s": 4.0, "renew_s": 1.0, "trash_s": 0.0}
+SHORT_LOG = {"journal_segment_bytes": 65_536, "journal_tail_bytes": 16_384, "log_bytes_max": 400_000}
 
 
 def store_objects(site):
@@ -237,8 +247,7 @@ def test_garbage_waits_for_an_absent_standby_and_is_then_deleted_at_both_sites(s
 
 
 def test_a_primary_drops_its_log_for_an_absent_standby_which_then_reuses_its_chunks(site):
-    limits = {"journal_segment_bytes": 65_536, "journal_tail_bytes": 16_384, "log_bytes_max": 400_000}
-    first, second = start_pair(site, limits=limits)
+    first, second = start_pair(site, limits=SHORT_LOG)
     first.run("settings", "set", "mirror.enabled=false")
     bodies = store_objects(site)
     wait_until_caught_up(second)
@@ -321,6 +330,10 @@ def test_a_standby_keeps_its_state_if_the_primary_returns_from_an_older_copy(sit
     assert "gone back" in standby_facts(first)["problem"]
     assert "has all its changes" not in second.run("standby", "promote", "--force", "--yes")
     assert_objects(second.http, bodies)
+    first.running.stop()
+    add_standby(site, second, first, name="first")
+    first.running.wait_for("have run on their own from an older state|is a standby")
+    assert "--discard-newer" in first.running.finish(code=1)
 
 
 def test_an_idle_pair_writes_nothing(site):
@@ -391,3 +404,147 @@ def test_a_nearly_full_primary_frees_its_garbage_and_the_standby_skips_to_a_comp
     promote_without_primary(first, second)
     assert_objects(second.http, bodies)
     assert second.http.s3("GET", "/files/brief").status == 404
+
+
+def test_a_planned_promotion_lets_the_primary_serve_until_a_large_upload_has_arrived(site):
+    first, second = start_pair(site, "--bandwidth=50KiB")
+    bodies = {"large": site.put("large", 3_000_000)}
+    promoting = second.begin("standby", "promote", "--yes")
+    promoting.wait_for("catching up")
+    bodies["later"] = site.put("later")
+    assert "has all its changes" in promoting.finish()
+    assert_objects(second.http, bodies)
+    assert first.http.s3("GET", "/files/later").status == 503
+
+
+def test_no_standby_is_ok_while_its_primary_is_fenced(site):
+    first, second = start_pair(site)
+    add_standby(site, first, third := site.new_server(), name="third")
+    bodies = store_objects(site)
+    wait_until_caught_up(third), wait_until_caught_up(second)
+    promoting = second.begin("standby", "promote", "--yes")
+    wait(lambda: first.http.s3("GET", "/files/k100").status == 503, pause_s=0.1)
+    promoting.process.kill()
+    second.signal("api-1")
+    assert "`trilith standby promote` finishes" in wait_for_state(second, "failing")["problem"]
+    assert "second has replaced its primary" in wait_for_state(third, "failing")["problem"]
+    assert "second has replaced" in third.run("standby", "promote", "--yes", code=None)
+    assert "second has replaced" in third.run("standby", "promote", "--force", "--plan")
+    assert "has all its changes" in second.run("standby", "promote", "--yes")
+
+    third.running.stop()
+    add_standby(site, second, third, name="third", more=["--discard-newer"])
+    assert wait_until_caught_up(third)["received_bytes"] < 500_000
+    promote_without_primary(second, third)
+    assert_objects(third.http, bodies)
+
+
+def test_a_standby_that_gets_the_address_of_the_primary_does_not_take_itself_for_it(site):
+    first, second = start_pair(site)
+    first.running.stop()
+    address = first.address
+    first.readdress("192.0.2.99")
+    second.readdress(address)
+    wait(lambda: "leads to the standby itself" in standby_facts(second).get("problem", ""))
+    assert "the old primary is not fenced" in second.run("standby", "promote", "--force", "--yes")
+    time.sleep(10)
+
+    def is_calling():
+        return any("not fenced yet" in one for one in second.status()["notes"])
+
+    assert is_calling()
+    second.run("standby", "add", "second")
+    second.run("standby", "remove", "second")
+    assert json.loads(second.run("standby", "list", "--json").stdout)["standbys"] == []
+    assert is_calling()
+    second.run("standby", "remove", "second")
+    wait(lambda: not is_calling())
+
+
+def test_writes_after_a_lifted_fence_are_not_discarded_silently_when_the_log_lacks_the_fence(site):
+    first, second = start_pair(site, limits=SHORT_LOG)
+    first.run("settings", "set", "mirror.enabled=false")
+    second.run("standby", "promote", "--yes")
+    first.run("standby", "remove", "second", "--force")
+    first.wait_ok()
+    for _ in range(200):
+        site.put("inline", 4000)
+        time.sleep(0.1)
+    first.running.stop()
+    add_standby(site, second, first, name="first")
+    first.running.wait_for("only this site has at least|is a standby")
+    assert "PutObject files/inline" in first.running.said
+
+
+def test_a_first_copy_continues_after_a_restart(site):
+    replica.PAGE_CHUNKS, looked_up, ensure = 2, [], StandbyContent.ensure
+
+    async def record_and_ensure(self, chunks, **options):
+        looked_up.extend(one.chunk_id for one in chunks)
+        return await ensure(self, chunks, **options)
+
+    StandbyContent.ensure = record_and_ensure
+    site.start()
+    bodies = {f"k{number}": site.put(f"k{number}", 100_000) for number in range(20)}
+    add_standby(site, first := site.servers[0], second := site.new_server(), "--bandwidth=20KiB")
+    wait(lambda: len(looked_up) >= 14, timeout_s=200, pause_s=1)
+    second.cut_power()
+    boot(second.host)
+    site.launch(second)
+    wait_until_caught_up(second)
+    assert [looked_up.count(one) for one in looked_up[:8]] == 8 * [1]
+    promote_without_primary(first, second)
+    assert_objects(second.http, bodies)
+
+
+def test_commands_at_the_wrong_site_say_where_they_belong(site):
+    first, second = start_pair(site)
+    for words in (("add", "other"), ("set", "second", "--bandwidth=1MiB"), ("remove", "second")):
+        assert "at the primary" in second.run("standby", *words, code=1)
+    for words in (("drill",), ("promote", "--yes")):
+        assert "not a standby" in first.run("standby", *words, code=1)
+    third, variables = site.new_server(), {"TRILITH_STANDBY": first.run("standby", "add", "third").stdout}
+    assert "only `trilith server FOLDER`" in third.run("up", third.folder, "--detach", env=variables, code=None)
+    assert not (third.folder / "cluster.toml").exists()
+    first.running.stop()
+    assert "leave out --standby" in first.run("server", first.folder, env=variables, code=None)
+
+
+def test_a_promoted_server_keeps_its_command_line_after_a_recovery(site):
+    first, second = start_pair(site)
+    bodies = store_objects(site)
+    wait_until_caught_up(second)
+    promote_without_primary(first, second)
+    second.wait_ok()
+    second.running.stop()
+    shutil.rmtree(second.folder / "meta-1")
+    second.run("recover", second.folder, "--yes")
+    second.down()
+    site.launch(second)
+    second.wait_ok()
+    assert_objects(second.http, bodies)
+
+
+def test_damage_at_the_primary_is_not_taken_for_damage_of_the_standby(site):
+    first, second = start_pair(site)
+    site.fail_in("api-1", StandbyCalls, "_fetch_chunks", Corrupt("RowRot", "a row is damaged"))
+    site.put("k")
+    assert "the primary has damaged data" in wait_for_state(second, "failing")["problem"]
+    assert "incomplete" not in promote_without_primary(first, second)
+
+
+def test_a_drill_accepts_the_refusals_that_the_primary_has_too_and_no_others(site):
+    first, second = start_pair(site)
+    key = random_bytes(32)
+    customer = {"algorithm": b"AES256", "key": b64encode(key), "key-md5": b64encode(md5(key).digest())}
+    headers = {f"x-amz-server-side-encryption-customer-{name}": one.decode() for name, one in customer.items()}
+    local = Http(ConnectionSettings("http://127.0.0.1:9000", *site.key), first)
+    assert local.s3("PUT", "/files/sealed", b"secret", headers).status == 200
+    wait_until_caught_up(second)
+    assert "the root key was refused 1 request" in second.run("standby", "drill")
+
+    def refuse(*_given):
+        raise Refused("NoSuchBucket", "the bucket does not exist")
+
+    S3Client.send_bytes = refuse
+    assert "files accepts no write" in second.run("standby", "drill", code=8)

@@ -63,6 +63,9 @@ READS_PER_BUCKET = 20
 READ_BYTES = MIB
 TIMEOUT_S = 120.0
 
+_REFUSALS_BY_RULE = frozenset({"AccessDenied", "InvalidRequest", "QuotaExceeded", "KMS.DisabledException"})
+"""The errors with which the primary would respond too: for a policy, a client's key, a quota or a disabled key."""
+
 
 class DrillReport(msgspec.Struct):
     """The result of a drill on the state whose last change was at `state_time`.
@@ -195,10 +198,11 @@ def _read_and_write(client: S3Client, report: DrillReport) -> None:
     def attempt(what: str) -> Iterator[None]:
         try:
             yield
-        except Refused:
-            report.refused += 1
         except TrilithError as error:
-            report.failures.append(f"{what}: {error.message}")
+            if error.code in _REFUSALS_BY_RULE:
+                report.refused += 1
+            else:
+                report.failures.append(f"{what}: {error.message}")
 
     key, body = f"trilith-drill-{secrets.token_hex(8)}", secrets.token_bytes(CODED_BYTES_MIN)
     with client.rest_client() as rest:

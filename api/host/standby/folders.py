@@ -31,7 +31,7 @@ from api.operator.standby.replica import ReplicaFiles
 from chunkd.store.layout import Layout, read_format, write_format
 from cluster.config import FILE_NAME, Config, MirrorConfig, load
 from cluster.disk import Disk, sync_directory
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.host_files import COPY_FILE, TOP_LEVEL_FILES
 from cluster.identity import Credentials
 from cluster.local.api_processes import record_automatic_api_count
@@ -40,7 +40,13 @@ from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_drives import measure_new_drive
 from cluster.local.server_layout import read_recorded_choices, record_first_layout, settings_for_redundancy
-from cluster.local.standby import REUSED_FOLDER, StandbyRecord, read_standby_record, write_standby_record
+from cluster.local.standby import (
+    REUSED_FOLDER,
+    TOKEN_VARIABLE,
+    StandbyRecord,
+    read_standby_record,
+    write_standby_record,
+)
 from cluster.local.supervisor import RUN_NAME, acquire_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.unmounted import refuse_unmounted_drives
@@ -48,11 +54,13 @@ from cluster.mirror_folders import MIRRORS
 from cluster.planner.model import Choices
 from cluster.planner.plan import plan_first_start
 from cluster.text import plural
+from metaraft.protocol.standbys import Predecessor
 from metaraft.rebuild.logs import LogPosition
-from metaraft.recovery.sources import find_metadata_sources
+from metaraft.recovery.sources import MetadataSource, find_metadata_sources
 from metaraft.rows.lmdb import DATA_FILE
 
 SET_ASIDE = ".before-standby"
+_UNKNOWN = "so it is not known which changes only this site has"
 
 
 def prepare_standby_folders(
@@ -64,7 +72,12 @@ def prepare_standby_folders(
     changes that the primary lacks (NewerState). Raises Unavailable if the primary does not respond.
     """
     folders, first = spec.folders, spec.folder
-    primary = trio.run(_identify_primary, token)
+    try:
+        primary = trio.run(_identify_primary, token)
+    except TrilithError as error:
+        if any((one / FILE_NAME).exists() for one in folders):
+            error.message += f". To start what the folders contain, leave out --standby and {TOKEN_VARIABLE}"
+        raise
     record = StandbyRecord(token, secrets.token_urlsafe(32), primary.cluster_id)
     for one in folders:
         require_write_permission(one)
@@ -136,13 +149,9 @@ def _require_disposable(
             "these folders have a cluster that the token's primary has not replaced; give the standby empty folders",
         )
     elif sources:
-        position, newest = LogPosition(before.term, before.index), max(sources, key=lambda one: one.end)
-        found = newest.summarize_changes_after_position(position, is_fenced=before.was_fenced)
-        count = f"{'at least ' * (not found.is_complete)}{plural(found.number, 'change')}"
-        loss = "\n  ".join([f"only this site has {count}:", *map(escape_for_terminal, found.names)])
-        loss *= bool(found.number or not (found.is_complete or before.was_fenced))
+        loss = _describe_unreplicated_changes(max(sources, key=lambda one: one.end), before)
     else:
-        loss = "these folders have no metadata, so it is not known which changes only this site has"
+        loss = f"these folders have no metadata, {_UNKNOWN}"
     if loss and not discard_newer:
         print_message(loss)
         raise Refused(
@@ -152,6 +161,24 @@ def _require_disposable(
         )
     if loss:
         print_message(f"{loss}\nthat data is discarded")
+
+
+def _describe_unreplicated_changes(source: MetadataSource, before: Predecessor) -> str:
+    """Describe the changes of the old primary that its promoted standby lacks. Return the empty string only if it is
+    certain that there are none."""
+    position = LogPosition(before.term, before.index)
+    if source.has_forked_from(MetadataSource("backup", Path(), landmarks=before.landmarks)):
+        return f"these folders have run on their own from an older state, {_UNKNOWN}"
+    if source.end < position and not before.was_fenced:
+        return f"these folders lack the last changes of their cluster, {_UNKNOWN}"
+    found = source.summarize_changes_after_position(position, is_fenced=before.was_fenced)
+    if not (found.is_complete or source.is_fenced):  # the end of a fence may be among the compacted entries
+        found = source.summarize_changes_after_position(position)
+    if not found.number:
+        is_certain = found.is_complete or (before.was_fenced and source.is_fenced)
+        return "" if is_certain else f"these folders lack a part of their log, {_UNKNOWN}"
+    count = f"{'at least ' * (not found.is_complete)}{plural(found.number, 'change')}"
+    return "\n  ".join([f"only this site has {count}:", *map(escape_for_terminal, found.names)])
 
 
 def _make_folder(folder: Path) -> None:

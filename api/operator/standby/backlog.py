@@ -48,6 +48,10 @@ class Backlog:
         return [one.entry for one in self._waiting]
 
     @property
+    def has_full_batch(self) -> bool:
+        return len(self._waiting) >= BATCH_ENTRIES_MAX or self.log_bytes >= BATCH_LOG_BYTES_MAX
+
+    @property
     def complete_index(self) -> int:
         """The index up to which the database lacks only routine entries."""
         return self._waiting[0].entry.index - 1 if self.changes else self.last.entry

@@ -4,7 +4,7 @@
   database is always a state that the primary had, with all content that the primary could supply.
 * A file is deleted only after a synced state has no row for it.
 * If the primary has dropped entries or chunks that the standby needs, a new copy of the database is filled beside the
-  current one. Nothing is deleted meanwhile.
+  current one. Nothing is deleted meanwhile, and a restart continues at the last saved page of chunks.
 * If the primary has gone back in its history, the standby keeps its newer state, and reports a problem.
 * While the drives sleep, routine entries wait in memory.
 """
@@ -21,7 +21,7 @@ import trio
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, is_disk_down_too_long
 from api.operator.admin.action import Admin
-from api.operator.standby.backlog import BATCH_ENTRIES_MAX, LOG_BYTES_MAX, Backlog
+from api.operator.standby.backlog import LOG_BYTES_MAX, Backlog
 from api.operator.standby.content import StandbyContent, disk_deadline
 from api.operator.standby.download import download_database
 from api.operator.standby.link import PrimaryLink
@@ -53,7 +53,7 @@ from metaraft.query.frequent import bucket_usage
 from metaraft.raft.history import Landmark, histories_conflict
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader
-from metaraft.rows.lookups import decode_bucket, rows_with_prefix
+from metaraft.rows.lookups import decode_bucket, read_cluster_state, rows_with_prefix
 from metaraft.rows.schema import LEVEL, Kind, Reader, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning
@@ -71,7 +71,7 @@ LOST_AFTER_S = 30.0
 MISSING_MAX = 10_000
 """The number of missing chunks that a standby remembers and retries. Another audit finds the others."""
 
-REPAIR_INTERVAL_S = 10.0
+REPAIR_INTERVAL_S = SAVE_INTERVAL_S = 10.0
 _RETRIED_MAX = 32
 
 _SEEN_OFFSET = 1 << 60
@@ -98,7 +98,8 @@ class Follower:
         self._store: Store | None = None
         self.backlog = Backlog(Landmark(0, 0))
         self._polled: Polled | None = None
-        self._wake = trio.Event()
+        self._wake, self._pause = trio.Event(), trio.CancelScope()
+        self._fenced_by = ""
         self._hold = 0, 0  # the log index and the revision from which the primary keeps entries and chunks
         self.complete_ms = self._clock_offset_ms = 0
         self._copy_bytes = self._stored_bytes = self._setup_index = 0
@@ -106,7 +107,8 @@ class Follower:
         self._lost_since: float | None = None
         self.polled_at: float | None = None
         self._errors: dict[str, str] = {}
-        self.is_copying = self.progress.is_damaged or not self.files.current.exists()
+        has_current, has_next = ((one / DATA_FILE).exists() for one in (self.files.current, self.files.next))
+        self.is_copying = has_next or not has_current or self.progress.is_damaged
         self._scope, self._stopped = trio.CancelScope(), trio.Event()
         with suppress(TrilithError, OSError), open_snapshot(self.files.current / DATA_FILE) as txn:
             stored = read_applied_index_row(rows := LmdbReader(txn))
@@ -121,8 +123,21 @@ class Follower:
     def report(self) -> StandbyReport:
         behind = max(0, self._copy_bytes + self.backlog.size - self._stored_bytes)
         behind += self._polled.page.left_bytes if self._polled and self._store else 0
-        problem, missing = self.damage() or next(iter(self._errors.values()), ""), len(self.progress.missing)
+        problem, missing = self.problem(), len(self.progress.missing)
+        if self._fenced_by and not problem:
+            problem = "it has fenced the primary, so no site serves clients until `trilith standby promote` finishes"
         return StandbyReport(*self._hold, self.complete_ms, behind, self.is_copying, missing, problem[:500], LEVEL)
+
+    def problem(self) -> str:
+        """Return the reason why the standby may not get all changes of the site that serves, or the empty string."""
+        if self._fenced_by not in ("", self.link.token.name):
+            advice = "start this standby with a token of the new primary, and --discard-newer"
+            return f"the standby {self._fenced_by} has replaced its primary; {advice}"
+        return self.damage() or next(iter(self._errors.values()), "")
+
+    def poll_soon(self) -> None:
+        """End the pause between two polls."""
+        self._pause.cancel()
 
     def has_changes_up_to(self, index: int) -> bool:
         """Return whether the current database has all entries up to `index`, except for routine entries."""
@@ -197,7 +212,7 @@ class Follower:
     async def _poll(self) -> None:
         if self._polled is None:
             await self._enroll()
-        backlog, setups = self.backlog, self.progress.setups
+        backlog, setups, self._pause = self.backlog, self.progress.setups, trio.CancelScope()
         bytes_max = LOG_BYTES_MAX - backlog.log_bytes if self._store else 0
         wanted = LogRequest(self.report(), backlog.last, min(bytes_max, self.link.bytes_per_s or bytes_max))
         polled = await self.link.call(Poll(wanted, setups[-1].version if setups else b""), Polled)
@@ -225,7 +240,8 @@ class Follower:
         if entries and backlog.last.entry < polled.head:
             await trio.sleep(sum(len(one.data) for one in entries) / (polled.bytes_per_s or math.inf))
         else:
-            await sleep_until_next_poll(POLL_S)
+            with self._pause:
+                await sleep_until_next_poll(POLL_S)
 
     async def _enroll(self) -> None:
         """Fence the standby's own cluster, and exchange the token if that has not happened yet."""
@@ -280,6 +296,7 @@ class Follower:
         if not self.is_copying:
             self.backlog.complete_ms = max(self.backlog.complete_ms, await store.read(last_entry_time_ms))
             self._update_complete_time()
+        self._fenced_by = (await store.read(read_cluster_state)).fenced_by
 
     async def _copy(self) -> None:
         files, progress = self.files, self.progress
@@ -287,6 +304,8 @@ class Follower:
             await self._wait_for_poll()
         if not (files.next / DATA_FILE).exists():
             self._hold, self._stored_bytes = (self._polled.head, self._polled.revision), 0
+            progress.filled = b"", 0
+            await self.save_progress()
             await in_thread(files.remove, files.next, files.download)
             await download_database(self.link, files.download, self._hold[0], partial(setattr, self, "_copy_bytes"))
             await in_thread(files.download.rename, files.next)
@@ -306,15 +325,10 @@ class Follower:
     async def _fill(self, store: Store) -> bool:
         """Fetch all content of a new database. Return False if the primary's log is too short to complete it."""
         while True:
-            self._copy_bytes, self._stored_bytes, is_complete = await store.read(_total_object_bytes), 0, True
-            cursor: bytes | None = b""
-            while cursor is not None:
-                page = await store.read(page_of_chunks, cursor)
-                is_complete &= await self._persist(partial(self._fetch, page.chunks))
-                cursor = page.cursor
-            if is_complete:
+            if await self._fetch_remaining_pages(store):
                 return True
             # The primary has deleted some of the content. A later state does not reference it.
+            self.progress.filled = b"", 0
             await self._wait_for_poll()
             assert self._polled is not None
             head = self._polled.head
@@ -325,6 +339,25 @@ class Follower:
                     return False
                 else:
                     await self._wait_for_poll()
+
+    async def _fetch_remaining_pages(self, store: Store) -> bool:
+        """Store the chunks after the position `Progress.filled`. Return False if the primary has deleted some."""
+
+        async def fetch(chunks: Sequence[ListedChunk], stored_bytes: int) -> bool:
+            self._stored_bytes = stored_bytes  # a failed attempt has counted some of the chunks
+            return await self._fetch(chunks)
+
+        self._copy_bytes, is_complete, saved_at = await store.read(_total_object_bytes), True, trio.current_time()
+        cursor, self._stored_bytes = self.progress.filled
+        while True:
+            page = await store.read(page_of_chunks, cursor)
+            is_complete &= await self._persist(partial(fetch, page.chunks, self._stored_bytes))
+            if page.cursor is None:
+                return is_complete
+            cursor = page.cursor
+            if is_complete and trio.current_time() >= saved_at + SAVE_INTERVAL_S:
+                self.progress.filled, saved_at = (cursor, self._stored_bytes), trio.current_time()
+                await self.save_progress()
 
     async def _follow(self, store: Store) -> None:
         async with trio.open_nursery() as nursery:
@@ -342,7 +375,7 @@ class Follower:
             record_drive_use()
             record_activity()
         is_awake = not may_drive_spin_down(self._changed_at)
-        if backlog and (is_awake or len(backlog) >= BATCH_ENTRIES_MAX):
+        if backlog and (is_awake or backlog.has_full_batch):
             new, dropped = await in_thread(preview_chunk_changes, store, entries := backlog.next_batch())
             self._stored_bytes = 0
             if not await self._fetch(new, renews=True):
@@ -421,7 +454,7 @@ class Follower:
             if not is_disk_down_too_long(one, now_ms, self._timings.absent_after_s)
         }
         if not disks >= progress.disk_ids:
-            progress.has_lost_disk, progress.row_cursor = True, b""
+            progress.has_lost_disk, progress.row_cursor, progress.filled = True, b"", (b"", 0)
         if disks != progress.disk_ids:
             progress.disk_ids = disks
             await self.save_progress()

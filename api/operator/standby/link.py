@@ -7,10 +7,10 @@ from functools import partial
 import msgspec
 import trio
 
-from api.operator.standby.protocol import CREDENTIAL, MESSAGE_BYTES_MAX, PATH, Call, parse_standby_token
+from api.operator.standby.protocol import CALLER, CREDENTIAL, MESSAGE_BYTES_MAX, PATH, Call, parse_standby_token
 from api.protocols.origin.addresses import origin_tls_context
 from api.runtime.outbound.http import ExternalHttpClient
-from cluster.errors import UNDECODABLE, TrilithError, Unavailable, WireError, error_from_wire
+from cluster.errors import UNDECODABLE, Corrupt, TrilithError, Unavailable, WireError, error_from_wire
 
 IDLE_TIMEOUT_S = 20.0
 
@@ -21,9 +21,9 @@ CALL_S_MAX = 1800.0
 class PrimaryLink(trio.abc.AsyncResource):
     """Calls one of the hosts that a token names, and continues with the next host after a failure."""
 
-    def __init__(self, token: str, secret: str = "") -> None:
+    def __init__(self, token: str, secret: str = "", own_cluster_id: str = "") -> None:
         self.token = parse_standby_token(token)
-        self._secret = secret
+        self._secret, self._own_cluster_id = secret, own_cluster_id
         tls = partial(origin_tls_context, self.token)
         self._hosts = deque(
             (url, ExternalHttpClient(IDLE_TIMEOUT_S, tls, response_bytes_max=MESSAGE_BYTES_MAX, call_s_max=CALL_S_MAX))
@@ -35,16 +35,14 @@ class PrimaryLink(trio.abc.AsyncResource):
         self._turn = trio.StrictFIFOLock()
 
     async def call[T](self, call: Call, response: type[T], *, with_token: bool = False) -> T:
-        """Make a call, which must be safe to repeat. Raises the primary's error, or Unavailable
+        """Make a call, which must be safe to repeat. Raises the primary's error, but never Corrupt, or Unavailable
         (PrimaryUnreachable)."""
         credential = self.token.credential if with_token else f"{self.token.name}:{self._secret}"
-        errors: list[TrilithError] = []
+        headers, errors = {CREDENTIAL: credential, CALLER: self._own_cluster_id}, list[TrilithError]()
         for host in [*self._hosts]:
             url, client = host
             try:
-                status, body = await client.call(
-                    url + PATH.decode(), {CREDENTIAL: credential}, msgspec.msgpack.encode(call)
-                )
+                status, body = await client.call(url + PATH.decode(), headers, msgspec.msgpack.encode(call))
                 self.received_bytes += len(body)
                 with suppress(*UNDECODABLE):
                     if status == 200:
@@ -55,6 +53,8 @@ class PrimaryLink(trio.abc.AsyncResource):
                 errors.append(Unavailable("PrimaryUnreachable", f"{url} cannot be reached: {error}"))
             except Unavailable as error:
                 errors.insert(0, error)
+            except Corrupt as error:  # for the follower, this kind of error means that its own database is damaged
+                errors.insert(0, Unavailable(error.code, f"the primary has damaged data: {error.message}"))
             if self._hosts[0] is host:
                 self._hosts.rotate(-1)
         raise errors[0]

@@ -16,6 +16,7 @@ from api.operator.admin.action import Admin
 from api.operator.admin.chunk_files import read_chunk_from_any_disk
 from api.operator.standby.gate import call_leader
 from api.operator.standby.protocol import (
+    CALLER,
     CREDENTIAL,
     FETCHED_BYTES_MAX,
     MESSAGE_BYTES_MAX,
@@ -75,6 +76,8 @@ class StandbyCalls:
             return Response(status_of(error), body=encode(error.to_wire()), error_code=error.code)
 
     async def _dispatch(self, request: Request) -> object:
+        if request.headers.get(CALLER) == self._config.cluster_id:  # the primary's name has moved to its standby
+            raise Unavailable("PrimaryUnreachable", "the primary's address leads to the standby itself")
         credential, found = request.headers.get(CREDENTIAL, ""), await self._meta.read(ListStandbys())
         is_token = any(one.name == credential.partition(":")[0] and not one.recipient for one in found.standbys)
         standby = authenticate_standby(found.standbys, credential, is_token=is_token)

@@ -18,7 +18,7 @@ from api.operator.standby.protocol import Fence
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.idle import TICK_S
+from cluster.idle import TICK_S, is_avoiding_drive_access
 from cluster.local.standby import StandbyRecord, StandbyStage, read_standby_record, write_standby_record
 from cluster.local.supervisor import PID_FILE, RUN_NAME, wait_until_host_files_saved
 from cluster.log import get_logger
@@ -28,8 +28,9 @@ from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 from metaraft.recovery.sources import describe_changes
 
-FENCE_LAG_S_MAX = 10.0
-"""The lag below which a planned promotion fences the primary. Clients are not served from then until its end."""
+CATCH_UP_S_MAX = 10.0
+"""A planned promotion fences the primary only after it has applied all earlier changes within this time, because no
+site serves clients from the fence until the end."""
 
 STEP_S = 5.0
 """How long one request for a promotion waits for the primary, and then for the last entries."""
@@ -45,23 +46,25 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
     """Follow the primary until cancelled. On a promoted server, call the old primary until it is fenced."""
     record = read_standby_record(config.base)
     assert record is not None
-    async with PrimaryLink(record.token, record.secret) as link:
+    async with PrimaryLink(record.token, record.secret, config.cluster_id) as link:
         if record.stage == "following":
             follower = await in_thread(Follower, config, meta, nodes, record, link)
             process.standby = RunningStandby(config, follower)
             await follower.run()
         elif record.stage == "promoting":
             _restart_server(config)
-        while (record := read_standby_record(config.base)) and record.stage == "promoted":
+        while record and record.stage == "promoted":
             process.unfenced = link.token.name, link.token.origins[0]
             with suppress(TrilithError, OSError):
                 # Without the credential, the site was set up again, or its operator has chosen to let it serve.
                 with suppress_refused("InvalidStandbyToken", "StandbyPromoted"):
                     await link.call(Fence(), int)
+                    _log.info("old_primary_fenced")
                 await in_thread(record_stage, config, record, "done")
-                _log.info("old_primary_fenced")
                 break
             await trio.sleep(FENCE_RETRY_S)
+            if not is_avoiding_drive_access():  # a change of the file wakes this process
+                record = read_standby_record(config.base)
         process.unfenced = None
 
 
@@ -93,9 +96,9 @@ class RunningStandby:
         if force:
             with suppress(TrilithError), trio.move_on_after(2 * STEP_S):
                 is_drained = await self._fence_and_drain(timeout_s=STEP_S)
-        elif self._fence is None and (((facts := self.facts()).lag_s or 0) > FENCE_LAG_S_MAX or follower.is_copying):
-            if facts.problem:
-                raise Unavailable("StandbyBehind", f"the standby cannot catch up: {facts.problem}")
+        elif self._fence is None and not await self._catch_up():
+            if problem := follower.problem():
+                raise Unavailable("StandbyBehind", f"the standby cannot catch up: {problem}")
             return self._describe(is_done=False)
         elif not (is_drained := await self._fence_and_drain()):
             return self._describe(is_done=False)
@@ -125,6 +128,16 @@ class RunningStandby:
         missing = len(self._follower.progress.missing)
         return self._follower.damage() or f"it lacks {plural(missing, 'chunk')}" * bool(missing)
 
+    async def _catch_up(self) -> bool:
+        """Return whether the standby applies all changes up to this moment within `CATCH_UP_S_MAX`."""
+        follower, began_ms = self._follower, self._follower.now_ms
+        follower.poll_soon()
+        with trio.move_on_after(CATCH_UP_S_MAX):
+            while follower.is_copying or follower.complete_ms < began_ms:  # noqa: ASYNC110
+                await trio.sleep(0.05)
+            return True
+        return False
+
     async def _fence_and_drain(self, timeout_s: float = 6 * STEP_S) -> bool:
         """Fence the primary, and return whether the standby has applied all its writes within `STEP_S`."""
         follower = self._follower
@@ -133,6 +146,7 @@ class RunningStandby:
         if waiting.cancelled_caught:
             raise Unavailable("PrimaryUnreachable", "the primary does not respond")
         self._fence = index, fenced_at = self._fence or (index, trio.current_time())
+        follower.poll_soon()
         with trio.move_on_after(STEP_S):
             await trio.sleep_until(fenced_at + TICK_S + 1)  # idle API processes of the primary see the fence by then
             while not follower.has_changes_up_to(index):  # noqa: ASYNC110
@@ -150,7 +164,8 @@ class RunningStandby:
             unapplied=len(changes),
             unapplied_names=changes[:_NAMES_MAX],
             damage=self._describe_damage(),
-            problem=report.problem,
+            problem=follower.problem(),
+            has_fenced=self._fence is not None,
         )
 
 

@@ -19,6 +19,9 @@ PATH = b"/_standby"
 """The path of all calls. It is not a valid bucket name."""
 
 CREDENTIAL = "x-trilith-standby"
+CALLER = "x-trilith-standby-cluster"
+"""The header with the id of the standby's own cluster. It reveals an address that leads back to the standby."""
+
 TOKEN_PREFIX = "trilith-standby-1."  # noqa: S105 - not a secret
 
 FETCHED_CHUNKS_MAX = 128

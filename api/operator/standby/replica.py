@@ -61,6 +61,8 @@ class Progress(msgspec.Struct):
     file_cursor: bytes | None = None
     """The positions of an audit, which first checks the chunk rows and then the files. None means finished."""
     audited_s: float = 0.0
+    filled: tuple[bytes, int] = (b"", 0)
+    """The cursor of the chunk rows in `next/` up to which the content is stored, and the size of that content."""
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)

@@ -15,13 +15,15 @@ from api.operator.users import begin_request, read_body
 from api.protocols.origin.token import EdgeToken
 from api.runtime.openapi.operations import described
 from cluster.config import Config
-from cluster.errors import Refused, Unavailable
-from cluster.local.standby import is_standby, read_standby_record, write_standby_record
+from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.local.standby import is_standby, read_standby_record, refuse_on_standby, write_standby_record
 from cluster.tasks import in_thread
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.standbys import AddStandby, LimitStandby, RemoveStandby
 from metaraft.protocol.standbys import hash_standby_secret
+
+_ADVICE = "add, change and remove standbys at the primary"
 
 
 def standbys_blueprint(
@@ -48,6 +50,7 @@ def standbys_blueprint(
         """Register a standby, and return its token."""
         call, body = begin_request("admin:AddStandby"), await read_body(NewStandby, config.limits)
         call.notes.resource = f"/standbys/{body.name}"
+        refuse_on_standby(config.base, _ADVICE)
         token = await new_token(body.name, body.urls)
         await commit(meta, AddStandby(body.name, hash_standby_secret(token.secret), body.bytes_per_s), call)
         return jsonify(StandbyAdded(body.name, token.to_text(TOKEN_PREFIX), token.origins)), 201, NO_STORE
@@ -57,6 +60,7 @@ def standbys_blueprint(
     async def limit_standby(name: str) -> ResponseReturnValue:
         """Set the bandwidth limit of a standby."""
         call, body = begin_request("admin:LimitStandby"), await read_body(StandbyLimit, config.limits)
+        refuse_on_standby(config.base, _ADVICE)
         await commit(meta, LimitStandby(name, body.bytes_per_s), call)
         return "", 204
 
@@ -66,11 +70,14 @@ def standbys_blueprint(
         """Remove a standby, and revoke its credential. On that standby after its promotion, stop calling the old
         primary."""
         call, record = begin_request("admin:RemoveStandby", "unfence"), read_standby_record(config.base)
-        if record and process.unfenced and process.unfenced[0] == name:
-            await in_thread(write_standby_record, config.base, replace(record, stage="done"))
-        else:
+        refuse_on_standby(config.base, _ADVICE)
+        is_own_name = process.unfenced is not None and process.unfenced[0] == name
+        with suppress_refused(*["NoSuchStandby"] * is_own_name):  # a standby of this cluster may have the same name
             command = RemoveStandby(name, request.parameters("unfence").get("unfence") == "true")
             await commit(meta, command, call, call.idempotency_key("RemoveStandby", "", "", name))
+            return "", 204
+        assert record is not None
+        await in_thread(write_standby_record, config.base, replace(record, stage="done"))
         return "", 204
 
     @blueprint.post("/promotion")

@@ -21,8 +21,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     if not space.paused:
         return
     text = (
-        "this cluster was restored, so replication, notifications, the audit webhook, schedules, lifecycle, "
-        "rewrites and garbage collection are paused; resume them unless this is a test restore"
+        "this cluster was restored or promoted, so replication, notifications, the audit webhook, schedules, "
+        "lifecycle, rewrites and garbage collection are paused; resume them unless this is a test restore"
     )
     report.add("advice", text, "resume")
     if full := [node.name for node in survey.daemons if node.nearly_full]:
