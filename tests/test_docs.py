@@ -25,9 +25,11 @@ _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors of a page: its headings as GitHub writes them in URLs."""
+    """The anchors of a page: its headings as GitHub writes them in URLs. The website merges repeated hyphens, so no
+    link to an anchor with them works in both places."""
     headings = _HEADING.findall(page.read_text(encoding="utf-8"))
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    found = {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {anchor for anchor in found if "--" not in anchor}
 
 
 def test_the_upgrade_ends_at_the_highest_level():
