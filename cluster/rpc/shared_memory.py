@@ -7,6 +7,7 @@ fcntl(2), and MADV_COLLAPSE in madvise(2).
 import ctypes
 import mmap
 import os
+import threading
 from contextlib import suppress
 from typing import Self
 
@@ -67,6 +68,18 @@ class SharedMemory(mmap.mmap):
 
     def __del__(self) -> None:
         os.close(self.file)
+
+
+def memory_barrier() -> None:
+    """Make other processes observe this thread's earlier reads and writes before its later ones.
+
+    x86-64 keeps reads in order, and writes in order, but ARM64 does neither. Python has no fence. However, ARM64 never
+    moves an atomic acquire before an earlier release, so releasing a lock and acquiring it again is a full barrier.
+    """
+    with (lock := threading.Lock()):
+        pass
+    with lock:
+        pass
 
 
 def create_memory_file() -> int:

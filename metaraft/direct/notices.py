@@ -13,6 +13,14 @@ A member also sends its notice on request, to a reader on another host that spec
 there. The leader's notice then has the keys of the writes that this database lacks. A reader without a database sends
 its queries to the leader instead. The leader answers them from its own database, immediately after it has made its
 notice.
+
+Shared memory has no lock. A checksum rejects a notice that is read while it is written, and each of these orders has a
+`memory_barrier`:
+
+* The member commits to its database, then writes the notice, and then sends messages.
+* A reader copies the notices, then checks its connections and reads the database, and then checks them again.
+
+A read arrives through a socket, so the kernel's locks order its arrival before the copy of the notices.
 """
 
 import struct

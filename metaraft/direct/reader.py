@@ -35,7 +35,7 @@ from cluster.limits import DRIVE_WAIT_S
 from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
-from cluster.rpc.shared_memory import map_passed_file
+from cluster.rpc.shared_memory import map_passed_file, memory_barrier
 from metaraft.direct.confirmation import LeaderCheckRound, LeaderConfirmation, LocalMember
 from metaraft.direct.notices import (
     NOT_OFFERED,
@@ -243,6 +243,7 @@ class DirectReader:
             return None
         # Discard the result if the member has exited: its next process has a new LMDB lock table, so it may have
         # overwritten the pages that were being read.
+        memory_barrier()
         return None if self._connections.poll(0) else found
 
     def _get_object(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
@@ -322,6 +323,7 @@ class DirectReader:
         """Return the members on this host and their published Raft states, or nothing if the process of any of them has
         exited."""
         notices = [decode_notice(member.notice[:]) for member in self._members]
+        memory_barrier()  # the connections and the database must not be older than the notices
         return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
 
     async def follow(self, channel: Channel) -> None:

@@ -25,7 +25,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, TransferStream
-from cluster.rpc.shared_memory import SharedMemory
+from cluster.rpc.shared_memory import SharedMemory, memory_barrier
 from metaraft.direct.notices import NOTICE_BYTES, QUERIES_MAX, Answer, DirectReadOffer, FindResponse, NoticeEncoder
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import QUERY_BYTES_MAX, encode
@@ -86,6 +86,7 @@ class DirectReads:
             return
         now, pages = time.monotonic(), self._store.pages
         offered = self._had_leader and now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
+        memory_barrier()  # whoever sees the notice also sees the database at `applied`
         self._notice[:] = self._writer.encode(
             status,
             applied,
@@ -96,6 +97,7 @@ class DirectReads:
             may_stall=pages.may_stall,
             stalled_s=stalled_s,
         )
+        memory_barrier()  # whoever sees the effect of a later message also sees the notice
 
     def send_raft_state(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with this member's Raft state, which lets the caller check that the database on its own host is
