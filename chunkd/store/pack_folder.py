@@ -16,11 +16,15 @@ from pathlib import Path
 from chunkd.store.capacity import Capacity
 from chunkd.store.health import DiskHealth
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import MARK_BYTES, PAGE_BYTES, PackId, PackLogEntry, encode_index, encode_pack_log_entry
+from chunkd.store.pack_format import MARK_BYTES, PackId, PackLogEntry, encode_index, encode_pack_log_entry
 from chunkd.store.pack_reader import read_log, read_pack_log_entries
 from chunkd.store.pack_table import Pack, PackTable
 from cluster.disk import Disk, write_all
 from cluster.errors import Unavailable
+
+
+_HOLE_BYTES = 4096
+"""The block size of common file systems, also on hosts with larger memory pages."""
 
 
 class PackFolder:
@@ -149,7 +153,7 @@ class PackFolder:
 
         Raises Unavailable if the disk reports an error.
         """
-        if holes := _covered_page_runs(ranges):
+        if holes := _covered_block_runs(ranges):
             with self.health.classifying_errors("freeing space in a pack file"):
                 self._punch_holes(pack, holes)
 
@@ -192,13 +196,13 @@ class PackFolder:
             self.disk.close(fd)
 
 
-def _covered_page_runs(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Return the (start, end) of each run of complete pages that the sorted ranges cover."""
+def _covered_block_runs(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Return the (start, end) of each run of complete file system blocks that the sorted ranges cover."""
     runs: list[list[int]] = []
     for start, end in ranges:
         if runs and runs[-1][1] == start:
             runs[-1][1] = end
         else:
             runs.append([start, end])
-    aligned = [(start + -start % PAGE_BYTES, end - end % PAGE_BYTES) for start, end in runs]
+    aligned = [(start + -start % _HOLE_BYTES, end - end % _HOLE_BYTES) for start, end in runs]
     return [(start, end) for start, end in aligned if start < end]

@@ -11,6 +11,7 @@ All numbers are little endian. Every checksum is a CRC32C that also covers the r
   mark as damage, and rewrite the log without it.
 """
 
+import mmap
 import re
 import struct
 from collections.abc import Iterator, Set
@@ -39,8 +40,12 @@ HDD_PACKED_BYTES_MAX = 2 * MIB
 """The size up to which a hard drive stores a chunk in a pack. Creating a file there takes several times as long as
 writing this many bytes."""
 
-PAGE_BYTES = 4096
-"""Each batch of records is padded to a multiple of this size, so a torn write cannot damage an earlier batch."""
+PAGE_BYTES = mmap.PAGESIZE
+"""Each batch of records is padded to a multiple of this size, so a torn write cannot damage an earlier batch. The
+kernel may write an entire page of its cache, even if only a part of that page has changed."""
+
+PAGE_SIZES = (64 * KIB, 16 * KIB, 4 * KIB)
+"""The page sizes of the hosts that may have written a pack, largest first."""
 
 MARKER = b"TRIREC"
 SALT_BYTES = 8

@@ -14,7 +14,7 @@ from pathlib import Path
 from chunkd.store import pack_format
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, MARKER, PAGE_BYTES, PackId, PackLogEntry, Record
+from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, MARKER, PAGE_BYTES, PAGE_SIZES, PackId, PackLogEntry, Record
 from cluster.disk import Disk
 from cluster.limits import MIB
 
@@ -146,7 +146,7 @@ def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record
     or correctable."""
     start, window = 0, b""
     while start < size:
-        length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(HDD_PACKED_BYTES_MAX)
+        length = SCAN_BYTES + max(PAGE_SIZES) + pack_format.record_bytes(HDD_PACKED_BYTES_MAX)
         if (unread := min(size - start, length) - len(window)) > 0:
             window += file.read(start + len(window), unread)
         done = 0
@@ -164,9 +164,8 @@ def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record
 def _next_record_header(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:
     """Find the first record header after the first `done` bytes of `window`, which was read from offset `start` of the
     pack."""
-    view, padding = memoryview(window), -(start + done) % PAGE_BYTES
-    if window.startswith(bytes(padding), done):
-        done += padding
+    view, paddings = memoryview(window), (-(start + done) % size for size in PAGE_SIZES)
+    done += next((padding for padding in paddings if window.startswith(bytes(padding), done)), 0)
     for decode in (pack_format.decode_record_header, pack_format.correct_record_header):
         if head := decode(pack, start + done, view[done:]):
             return head

@@ -15,6 +15,7 @@ from typing import Any
 import lmdb
 
 from cluster.errors import Corrupt
+from cluster.limits import KIB
 from cluster.linux import IS_LINUX, libc
 from metaraft.rows.tree import MAX_KEY, Root, Tree
 
@@ -22,7 +23,7 @@ _PREFETCH_LEAVES = 32
 """The number of leaf pages that are prefetched together. At most twice as many are outstanding, which is enough to keep
 an SSD busy."""
 
-_RUN_PAGES_MAX = 32  # pages per madvise call; the kernel may ignore the rest of a longer request
+_RUN_BYTES_MAX = 128 * KIB  # per madvise call; the kernel may ignore the rest of a longer request
 
 
 class PrefetchingReader:
@@ -111,12 +112,13 @@ class PrefetchingReader:
             self._prefetch_pages(page for _, number in leaves for page in self._tree.overflow_pages(root, number))
 
     def _prefetch_pages(self, pages: Iterable[int]) -> None:
+        # madvise needs an address at the start of a memory page. A database from another host may have smaller pages.
+        address, size = self._tree.address, max(self._tree.page_bytes, mmap.PAGESIZE)
         runs: list[list[int]] = []
-        for page in sorted(set(pages)):
-            if runs and page == sum(runs[-1]) and runs[-1][1] < _RUN_PAGES_MAX:
+        for page in sorted({number * self._tree.page_bytes // size for number in pages}):
+            if runs and page == sum(runs[-1]) and runs[-1][1] * size < _RUN_BYTES_MAX:
                 runs[-1][1] += 1
             else:
                 runs.append([page, 1])
-        address, size = self._tree.address, self._tree.page_bytes
         for first, count in runs:  # madvise errors are ignored, because they only make reading slower
             libc.madvise(ctypes.c_size_t(address + first * size), ctypes.c_size_t(count * size), mmap.MADV_WILLNEED)

@@ -13,6 +13,7 @@
   most `limits.proposals_pending_bytes_max` bytes. Additional commands are refused immediately.
 """
 
+import mmap
 from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
@@ -20,7 +21,7 @@ from typing import Protocol
 import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.limits import SMALL_WRITE_BYTES_MAX, Limits
+from cluster.limits import KIB, SMALL_WRITE_BYTES_MAX, Limits
 from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import SetBackupSchedule
@@ -36,11 +37,11 @@ from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, e
 from metaraft.protocol.model import Inline
 from metaraft.storage.applier import ExecutedEntry
 
-LOW_SPACE_COMMANDS_MAX = 64
+LOW_SPACE_COMMANDS_MAX = 256 * KIB // mmap.PAGESIZE
 """The maximum number of commands in one log entry while disk space is low.
 
-If each command changes ten database pages of 4 KiB, the two entries that may be in flight need 5 MiB. The quarter of
-`limits.preallocate_bytes` that is left for them has 8 MiB (calculated).
+A database has the page size of the host that created it. If each command changes ten pages, the two entries that may
+be in flight need 5 MiB. The quarter of `limits.preallocate_bytes` that is left for them has 8 MiB (calculated).
 """
 
 BATCH_OVERHEAD_BYTES = 64

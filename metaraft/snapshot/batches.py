@@ -10,6 +10,7 @@
 """
 
 import heapq
+import mmap
 import os
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -160,7 +161,7 @@ def write_row_batches_to_file(file: Path, batches: Sequence[RowBatch], *, syncs:
     OSError if the drive fails. The file is unusable after an error. `syncs` also syncs batches other than the last.
     """
     size, changed = file.stat().st_size, [key for batch in batches for key, _ in batch.changes]
-    with _open_copy_file(file, size + 128 * MIB + 64 * KIB * len(changed), syncs=syncs) as env:
+    with _open_copy_file(file, size + 128 * MIB + 16 * mmap.PAGESIZE * len(changed), syncs=syncs) as env:
         if changed and size > cacheable_database_bytes():
             tree = Tree(env)
             with env.begin() as txn:

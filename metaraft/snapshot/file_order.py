@@ -13,6 +13,7 @@ One read transaction stays open during steps 1 and 2, so the database grows by t
 
 import errno
 import heapq
+import mmap
 import os
 import random
 import struct
@@ -222,7 +223,8 @@ class _SortedRuns:
         """Add a range that is in the page cache, and that follows the ranges that were added before."""
         self._waiting.append((key, leaf, offset, size))
         # The pages between the ranges fill the page cache too. Empty ranges are limited by their number.
-        self.is_full = max(offset + size - self._waiting[0][2], len(self._waiting) * 4 * KIB) >= self._window_bytes
+        cached_bytes = max(offset + size - self._waiting[0][2], len(self._waiting) * mmap.PAGESIZE)
+        self.is_full = cached_bytes >= self._window_bytes
 
     def write_run(self) -> Iterator[None]:
         """Write the added ranges as one run, and yield after each step."""

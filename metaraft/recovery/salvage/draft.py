@@ -1,5 +1,6 @@
 """The working database of a salvage. All methods block. Its memory use is bounded, because it commits in batches."""
 
+import mmap
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +20,6 @@ SCRATCH_PREFIX = ALL_ROWS[1]
 """The key prefix of temporary rows, which a salvage step writes for its own use and deletes when it finishes."""
 
 _TRANSACTION_BYTES = 32 * MIB
-_PAGE_BYTES = 4096
 
 
 class SalvageDatabase:
@@ -106,7 +106,7 @@ class SalvageDatabase:
         self._dirty_bytes = 0
 
     def _commit_if_batch_full(self, size: int) -> None:
-        self._dirty_bytes += size + _PAGE_BYTES
+        self._dirty_bytes += size + mmap.PAGESIZE
         if self._dirty_bytes > _TRANSACTION_BYTES:
             self._txn.commit()
             self._begin_transaction(self._rows.set_hash)

@@ -16,7 +16,7 @@ from chunkd.adopt import adopt
 from chunkd.store import compaction, pack_reader, pack_writer, packs, saved_table
 from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.layout import read_format
-from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, PACKED_BYTES_MAX, PAGE_BYTES
+from chunkd.store.pack_format import HDD_PACKED_BYTES_MAX, PACKED_BYTES_MAX, PAGE_BYTES, PAGE_SIZES
 from chunkd.store.scrub import Scrub
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, KIB, MIB, Limits, Timings
@@ -115,7 +115,7 @@ def test_chunks_of_5_to_200_kib_cost_little_more_than_their_size(packed):
         packed.fill(1, int(5 * KIB * 40 ** random.random()))
     store.run_maintenance()
     store.close()
-    assert packed.size() <= 1.1 * sum(map(len, packed.data.values()))
+    assert packed.size() <= (1 + 0.1 * PAGE_BYTES / (4 * KIB)) * sum(map(len, packed.data.values()))
     assert len(packed.files("*")) == 3
 
 
@@ -218,6 +218,22 @@ def test_a_damaged_page_costs_only_the_records_in_it(packed, page, has_index):
     assert [name for name in names if store.verify_and_quarantine(name) != "good"] == hit
     for name in hit:
         put(store, packed.data[name])
+    packed.check(names)
+
+
+@pytest.mark.parametrize("page_bytes", PAGE_SIZES)
+def test_each_batch_has_its_own_pages_and_any_host_corrects_its_first_header(packed, monkeypatch, page_bytes):
+    with monkeypatch.context() as other_host:
+        other_host.setattr(pack_writer, "PAGE_BYTES", page_bytes)
+        store = packed.start()
+        names = packed.fill(3, 1000)
+    starts = [packed.place(name).start for name in names]
+    assert starts == [0, page_bytes, 2 * page_bytes]
+    store.close()
+    for start in starts:
+        flip(packed.files()[0], start + 20)
+    packed.files("*.index")[0].unlink()
+    packed.start()
     packed.check(names)
 
 
@@ -377,12 +393,12 @@ def test_deleted_content_leaves_within_30_days_and_the_trash_survives_that(packe
 def test_a_disk_without_a_free_byte_compacts(packed, tmp_path):
     packed.start().close()
     store = packed.start(disk := ModelledDisk(tmp_path / "disk"))
-    names = packed.fill(40, 20_000, batch=8)
+    names = packed.fill(40, size := 20_000 * PAGE_BYTES // (4 * KIB), batch=8)
     disk.pages_left = 0
     store.delete(names[::5], 9)
     compact(store)
     assert (store.compaction.usage().compactions, store.health.state) == (1, "ok")
-    assert disk.pages_left * PAGE_BYTES > 4 * 20_000
+    assert disk.available_bytes(tmp_path) > 4 * size
     packed.start()
     packed.check(set(names) - set(names[::5]))
 

@@ -1,5 +1,6 @@
 """What comes back if no copy of the metadata is whole."""
 
+import mmap
 import tracemalloc
 from contextlib import closing
 from random import Random
@@ -24,7 +25,7 @@ from tests.metaraft.metadata import put
 from tests.metaraft.recovery.histories import BUCKET, log_of
 from tests.metaraft.recovery.salvaged import Copy, History, check, each, in_memory, log_with
 
-PAGE = 4096
+PAGE = mmap.PAGESIZE
 
 
 @pytest.fixture(scope="module")

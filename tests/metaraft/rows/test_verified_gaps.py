@@ -1,6 +1,7 @@
 """A damaged key or page hides no row from a read, and no write removes the traces of the damage."""
 
 import json
+import mmap
 import subprocess
 import sys
 from collections import Counter
@@ -16,7 +17,9 @@ from metaraft.rows.memory import MemoryRows
 from metaraft.rows.tree import PAGE_HEADER, GapVerifier, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 
-ROWS = [(b"key-%02d." % number, bytes([number]) * 300) for number in range(40)]
+PAGE = mmap.PAGESIZE
+ROWS = [(b"key-%02d." % number, bytes([number]) * (PAGE // 4096 * 344 - 44)) for number in range(40)]
+"""Eleven rows fill a leaf."""
 ROOT_AT = 136  # in a header of the file
 
 
@@ -132,7 +135,7 @@ def test_a_flipped_bit_in_the_structure_of_a_page_gives_no_wrong_answer(tmp_path
 
 def lose_last_row(file, key):
     """Lower the count of the leaf with this key, while the database is open."""
-    start = file.read_bytes().rindex(dict(ROWS)[key]) // 4096 * 4096
+    start = file.read_bytes().rindex(dict(ROWS)[key]) // PAGE * PAGE
     with file.open("r+b") as pages:
         pages.seek(start + 20)
         lower = pages.read(1)[0]
@@ -172,7 +175,7 @@ def test_insertions_do_not_split_a_damaged_page(file):
 
 def test_a_header_with_an_address_is_refused_and_not_followed(file):
     with file.open("r+b") as pages:
-        pages.seek(4096 + 35)
+        pages.seek(PAGE + 35)
         pages.write(b"\1")
     with pytest.raises(Corrupt, match="names an address"), opened(file.parent):
         pass
@@ -183,7 +186,7 @@ def test_a_header_that_names_an_earlier_root_serves_no_previous_rows(file):
         with tree.env.begin(write=True) as txn:
             LmdbRows(txn, 0).put(ROWS[0][0], b"new")
         with file.open("r+b") as pages:
-            earlier = pages.read()[4096 + ROOT_AT :][:8]
+            earlier = pages.read()[PAGE + ROOT_AT :][:8]
             pages.seek(ROOT_AT)
             pages.write(earlier)
         with pytest.raises(Corrupt, match="wrong root"):

@@ -1,6 +1,7 @@
 """Members with wrong data, as real processes: each reports it and stops, and the cluster continues."""
 
 import json
+import mmap
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -159,8 +160,8 @@ def rot_head(folder: Path) -> None:
 def rot_page(folder: Path) -> None:
     """All pages of the tree of rows have an invalid type; the pages that refer to the root are left."""
     data = folder / "store" / DATA_FILE
-    for page in range(2, data.stat().st_size // 4096):
-        flip_byte(data, page * 4096 + 18)
+    for page in range(2, data.stat().st_size // mmap.PAGESIZE):
+        flip_byte(data, page * mmap.PAGESIZE + 18)
 
 
 async def test_a_member_with_a_corrupt_journal_or_database_reports_it_and_can_be_replaced() -> None:

@@ -1,5 +1,6 @@
 """After a crash a member first reads all rows, and does not crash again and again."""
 
+import mmap
 import os
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from tests.polling import until
 
 pytestmark = pytest.mark.probe
 
-PAGE_BYTES, FLAGS_AT, OFFSETS_AT, LEAF = 4096, 18, 24, 2
+PAGE_BYTES, FLAGS_AT, OFFSETS_AT, LEAF = mmap.PAGESIZE, 18, 24, 2
 """Of a page of LMDB 1.0 (`lmdb.h`, `mdb.c`: MDB_page, P_LEAF)."""
 
 CRASH = """

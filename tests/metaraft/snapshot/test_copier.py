@@ -1,11 +1,13 @@
 """A copy of a changing database equals the database at one entry, pins none of its pages, and may fail at any step."""
 
 import itertools
+import mmap
 import signal
 from bisect import bisect
 from contextlib import ExitStack, closing, suppress
 from math import inf
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -195,7 +197,7 @@ def test_a_listing_reads_ahead_within_its_range_unless_it_jumps(tmp_path, monkey
     with closing(open_environment(tmp_path, 64 * MIB, create=True)) as env:
         with env.begin(write=True) as txn:
             for key in (number.to_bytes(4) for number in range(2000)):
-                txn.put(key, append_checksum(key, bytes(380)))
+                txn.put(key, append_checksum(key, bytes(mmap.PAGESIZE // 4096 * 400 - 20)))  # ten in a leaf
         txn, gaps = Tree(env).begin()
         rows, stop = ThreadReader(txn, gaps), (1500).to_bytes(4)
         leaves = [leaf for leaf in gaps.tree.leaves(gaps.root, b"") if leaf[0] < stop]
@@ -310,6 +312,22 @@ async def test_all_pages_are_requested_before_their_rows_are_read(tmp_path, monk
         for key, _ in ordered_rows.PrefetchingReader(tree, txn).rows(b""):
             assert {number for low, number in leaves if low <= key} <= requested
         assert len(requested) == txn.stat()["leaf_pages"] + txn.stat()["overflow_pages"]
+
+
+@pytest.mark.parametrize("ratio", [1, 4])
+async def test_whole_memory_pages_are_requested_if_the_database_has_smaller_pages(tmp_path, monkeypatch, ratio):
+    source, requests = Source(tmp_path, monkeypatch), []
+    libc = SimpleNamespace(madvise=lambda address, size, _: requests.append((address.value, size.value)))
+    with source.store.open_tree_for_copying() as (tree, _), tree.env.begin() as txn:
+        page = ratio * tree.page_bytes
+        monkeypatch.setattr(ordered_rows, "libc", libc)
+        monkeypatch.setattr(ordered_rows, "mmap", SimpleNamespace(PAGESIZE=page, MADV_WILLNEED=0))
+        list(ordered_rows.PrefetchingReader(tree, txn).rows(b""))
+        leaves = {number * tree.page_bytes for _, number in tree.leaves(tree.read_root(txn.id()), b"")}
+    ranges = [range(address - tree.address, address - tree.address + size) for address, size in requests]
+    assert {(one.start % page, len(one) % page) for one in ranges} == {(0, 0)}
+    assert max(map(len, ranges)) <= 128 * KIB
+    assert all(any(leaf in one for one in ranges) for leaf in leaves)
 
 
 async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alone(tmp_path, monkeypatch):

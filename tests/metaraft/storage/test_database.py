@@ -375,7 +375,7 @@ def test_space_is_preallocated_after_the_last_page_and_again_when_half_is_used(t
     assert file.stat().st_size == first.st_size
     store.apply([BUCKET])
     index = 2
-    while store.summarize().used_bytes < first.st_size - MIB // 2:
+    while store.summarize().used_bytes <= first.st_size - MIB // 2:
         store.apply([put_entry(index, b"x" * 4000, b"y" * 4000, b"z" * 4000)])
         index += 1
     store.preallocate()
