@@ -3,6 +3,7 @@ effect."""
 
 import pytest
 import trio
+from botocore.exceptions import ClientError
 
 from tests.api.protocols.iam.sdk import document, running_sdk, trust
 
@@ -31,7 +32,9 @@ async def test_a_user_has_exactly_the_permissions_of_its_policies() -> None:
         message = await own.refused("AccessDenied", "list_users", 403)
         assert message.startswith(f"User: {made['Arn']} is not authorized to perform: iam:ListUsers on resource: *")
         await iam.update_access_key(UserName="ann", AccessKeyId=key["AccessKeyId"], Status="Inactive")
-        await ann.refused("AccessDenied", "get_object", 403, Bucket="photos", Key="a")
+        # The code of the first refusal depends on whether the key is still cached.
+        with pytest.raises(ClientError, match=r"\((AccessDenied|InvalidAccessKeyId)\)"):
+            await ann.get_object(Bucket="photos", Key="a")
         await ann.refused("InvalidAccessKeyId", "get_object", 403, Bucket="photos", Key="a")
         await own.refused("InvalidClientTokenId", "get_user", 403)
         await iam.refused("DeleteConflict", "delete_user", 409, UserName="ann")
