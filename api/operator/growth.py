@@ -32,8 +32,11 @@ BUCKETS_MAX = 1000
 REPORTED_BUCKETS_MAX = 5
 
 MEASURED_S_MIN = 6 * 3600
-"""The minimum time for which space usage is sampled before forecasting when the drives will be full, because an initial
+"""The minimum time for which space usage is sampled before a growth rate is reported, because an initial
 upload says nothing about the following days."""
+
+FORECAST_RATIO_MAX = 24
+"""The longest forecast from less than a day of samples, as a multiple of the time that the samples span."""
 
 FORECAST_S_MAX = 1000 * 86400
 """The longest time ahead for which the status forecasts that a drive will be full. Over a longer time, log files alone
@@ -79,7 +82,7 @@ class GrowthTracker:
 
     def facts(self, free_bytes: int | None) -> GrowthFacts | None:
         """Return the growth rate of the used space and the forecast of when the drives will be full, or None until
-        there are two samples."""
+        the samples span `MEASURED_S_MIN`."""
         return None if self._latest is None else growth_between_samples(self._kept[0], self._latest, free_bytes)
 
 
@@ -95,15 +98,15 @@ def samples_to_retain(kept: list[UsageSample], new: UsageSample) -> list[UsageSa
 
 
 def growth_between_samples(old: UsageSample, new: UsageSample, free_bytes: int | None) -> GrowthFacts | None:
-    """Return the growth of the used space between two samples, or None if they are less than `SAMPLE_S` apart."""
-    if (span_s := new.at_s - old.at_s) < SAMPLE_S:
+    """Return the growth of the used space between two samples, or None if they are too close to give a rate."""
+    if (span_s := new.at_s - old.at_s) < MEASURED_S_MIN:
         return None
     unlisted = min(old.buckets.values()) if len(old.buckets) == BUCKETS_MAX else 0
     grown = {name: size - old.buckets.get(name, unlisted) for name, size in new.buckets.items()}
     fastest = heapq.nlargest(REPORTED_BUCKETS_MAX, (name for name in grown if grown[name] > 0), key=grown.__getitem__)
     per_s = (new.used - old.used) / span_s
-    full_in_s = None
-    if span_s >= MEASURED_S_MIN and free_bytes is not None and free_bytes < per_s * FORECAST_S_MAX:
+    full_in_s, forecast_s_max = None, FORECAST_S_MAX if span_s >= 86400 else FORECAST_RATIO_MAX * span_s
+    if free_bytes is not None and free_bytes < per_s * forecast_s_max:
         full_in_s = int(free_bytes / per_s)
     buckets = {name: int(86400 * grown[name] / span_s) for name in fastest}
     return GrowthFacts(int(span_s), int(86400 * per_s), full_in_s, buckets)

@@ -45,9 +45,10 @@ class Prometheus:
 @contextmanager
 def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
     """Prometheus with the printed scrape configuration and alert rules. It listens on loopback. A second job, `root`,
-    uses the root key. Alerts fire at once, without the `for` of their rules."""
+    uses the root key. Alerts fire at once, without the `for` of their rules and without hours of samples."""
     scrape = cluster.run_command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
-    (folder / "alerts.yaml").write_text(re.sub(r" +for: \w+\n", "", cluster.run_command("metrics", "alerts").stdout))
+    rules = re.sub(r" +for: \w+\n", "", cluster.run_command("metrics", "alerts").stdout)
+    (folder / "alerts.yaml").write_text(rules.replace(" offset 5h", ""))
     # The interval is also the timeout, and without a leader a scrape takes five seconds.
     every = "global: {scrape_interval: 8s, evaluation_interval: 2s}\nrule_files: [alerts.yaml]\n"
     key = cluster.access(operator=True)

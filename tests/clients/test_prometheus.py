@@ -57,6 +57,7 @@ def expressions(cluster: LocalCluster) -> dict[str, str]:
     return {
         f"{panel['title']}: {target['legendFormat']}": target["expr"]
         .replace("$job", "trilith")
+        .replace(" offset 6h", "")  # forecasts wait for hours of samples
         .replace("$__rate_interval", "30s")
         for panel in panels
         for target in panel.get("targets", [])
@@ -352,11 +353,14 @@ CAUSES = {
 
 MINUTES = 180
 
+FORECASTS = ("TrilithSpaceRunsOut", "TrilithMemberSpaceRunsOut")
+"""These alerts need six hours of samples."""
 
-def rule_test(changed: dict[str, str], firing: list[str]) -> dict[str, object]:
-    """A test for promtool: the healthy series with some changes, and the alerts that fire after three hours."""
+
+def rule_test(changed: dict[str, str], firing: list[str], minutes: int = MINUTES) -> dict[str, object]:
+    """A test for promtool: the healthy series with some changes, and the alerts that fire after some minutes."""
     series = [
-        {"series": name, "values": values.format(minutes=MINUTES) if "x" in values else f"{values}x{MINUTES}"}
+        {"series": name, "values": values.format(minutes=minutes) if "x" in values else f"{values}x{minutes}"}
         for name, values in (HEALTHY | changed).items()
     ]
     expected = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing]
@@ -364,14 +368,15 @@ def rule_test(changed: dict[str, str], firing: list[str]) -> dict[str, object]:
     return {
         "interval": "1m",
         "input_series": series,
-        "promql_expr_test": [{"expr": query, "eval_time": f"{MINUTES}m", "exp_samples": expected}],
+        "promql_expr_test": [{"expr": query, "eval_time": f"{minutes}m", "exp_samples": expected}],
     }
 
 
 def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
     rules = [line.split()[-1] for line in ALERTS.read_text().splitlines() if "- alert:" in line]
     assert rules == list(CAUSES)
-    tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
+    tests = [rule_test(changed, [] if name in FORECASTS else [name]) for name, changed in CAUSES.items()]
+    tests += [rule_test({}, []), *(rule_test(CAUSES[name], [name], minutes=370) for name in FORECASTS)]
     tests.append(rule_test({'trilith_member_clock_skew_seconds{member="meta-1"}': "-5"}, ["TrilithClocksDiffer"]))
     by_hand = {
         'trilith_backup_age_seconds{destination="/b"}': str(9 * _DAY),

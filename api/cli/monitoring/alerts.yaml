@@ -223,7 +223,10 @@ groups:
           summary: "{{ $labels.disk }} has {{ $value | humanizePercentage }} free. Delete objects, or add a disk with `trilith disk add`."
           runbook_url: docs/runbook.md#a-disk-is-full
       - alert: TrilithSpaceRunsOut
-        expr: min without (instance) (predict_linear(trilith_disk_free_bytes[6h], 4 * 86400)) < 0
+        # A forecast needs hours of samples, so the series must have existed five hours ago.
+        expr: >-
+          min without (instance) (predict_linear(trilith_disk_free_bytes[6h], 4 * 86400)
+          and trilith_disk_free_bytes offset 5h) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -237,7 +240,9 @@ groups:
           summary: The database of member {{ $labels.member }} is close to its size limit, at which writes are refused. Raise `limits.map_bytes`.
           runbook_url: docs/members.md#a-full-database
       - alert: TrilithMemberSpaceRunsOut
-        expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648
+        expr: >-
+          min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)
+          and trilith_member_free_bytes offset 5h) < 2147483648
         for: 1h
         labels: {severity: warning}
         annotations:

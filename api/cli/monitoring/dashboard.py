@@ -52,6 +52,9 @@ def _grafana_legend_template(expression: str) -> str:
 
 
 _PROBLEMS = 'sum by (subject) (max by (subject, severity) (trilith_findings{severity!="advice"}))'
+_IF_SAMPLED_FOR_HOURS = "and last_over_time(trilith_free_bytes[18h] offset 6h)"
+"""Omits a forecast from less than six hours of samples."""
+
 _RATE = "[$__rate_interval]"
 _READS = '{operation=~"(Get|Head)Object|rest:(GET|HEAD) object"}'
 _FIRST_BYTES = f"sum by (le) (rate(trilith_http_first_byte_seconds_bucket{_READS}{_RATE}))"
@@ -113,12 +116,13 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "bytes",
             ("max(trilith_size_bytes)", "size"),
             ("max(trilith_free_bytes)", "free"),
-            ("max(predict_linear(trilith_free_bytes[1d], 7 * 86400))", "free in a week"),
+            (f"max(predict_linear(trilith_free_bytes[1d], 7 * 86400) {_IF_SAMPLED_FOR_HOURS})", "free in a week"),
             ("max(trilith_garbage_bytes)", "deleted, not yet freed"),
         ),
         _stat_panel(
             "Time until the disks are full (10 years: never)",
-            "clamp_max(max(trilith_free_bytes) / clamp_min(-max(deriv(trilith_free_bytes[1d])), 1), 10 * 365 * 86400)",
+            "clamp_max(max(trilith_free_bytes) / "
+            f"clamp_min(-max(deriv(trilith_free_bytes[1d]) {_IF_SAMPLED_FOR_HOURS}), 1), 10 * 365 * 86400)",
             "s",
             colours=_RED_BELOW_A_WEEK,
         ),

@@ -9,13 +9,6 @@ from cluster.text import human_seconds
 WARNING_S = 14 * 86400
 """How long before the drives are full the status starts to warn. This leaves time to buy a drive."""
 
-FORECAST_RATIO_MAX = 24
-"""The longest forecast of the time until the drives are full that causes a warning, as a multiple of the time over
-which the growth was measured.
-
-The limit keeps a single large upload from causing a warning.
-"""
-
 _GROWTH: tuple[MetricDefinition[GrowthFacts], ...] = (
     ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),
     (
@@ -29,7 +22,7 @@ _GROWTH: tuple[MetricDefinition[GrowthFacts], ...] = (
 def report_growth(growth: GrowthTracker, facts: StatusFacts, report: SectionReport) -> None:
     """Report the growth rate, and warn if the drives will be full soon. `facts` must already have the usable space."""
     facts.growth = found = growth.facts(_usable_free_bytes(facts))
-    if found and found.full_in_s and found.full_in_s < min(WARNING_S, FORECAST_RATIO_MAX * found.measured_s):
+    if found and found.full_in_s and found.full_in_s < WARNING_S:
         text = f"the drives will be full in about {human_seconds(found.full_in_s)} at the rate of the last"
         report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
     report.add_metrics(_GROWTH, [found] if found else [])

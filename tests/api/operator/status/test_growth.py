@@ -3,6 +3,7 @@
 import time
 
 import msgspec
+import pytest
 
 from api.operator.growth import UsageSample, growth_between_samples, samples_to_retain
 from api.operator.schema import GrowthFacts
@@ -20,10 +21,20 @@ def test_the_rate_is_that_of_about_the_last_day_on_the_same_drives():
         )
     assert growth_between_samples(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
     assert growth_between_samples(last, UsageSample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
-    assert growth_between_samples(last, UsageSample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
-    assert growth_between_samples(last, last, 480) is None
     for other in (UsageSample(0, 10_000, 0, {}), UsageSample(last.at_s, 20_000, 0, {})):
         assert samples_to_retain(kept, other) == [other]
+
+
+def test_little_time_gives_no_rate_and_a_few_hours_give_no_distant_forecast():
+    def growth(hours, free_bytes):
+        return growth_between_samples(
+            UsageSample(0, 10**6, 0, {}), UsageSample(3600 * hours, 10**6, 10 * hours, {}), free_bytes
+        )
+
+    assert [growth(hours, 480) for hours in (0, 5 / 60, 5.9)] == [None] * 3
+    assert growth(6, 480) == GrowthFacts(6 * 3600, 240, 2 * DAY_S, {})
+    assert growth(6, 24_000).full_in_s is None
+    assert growth(24, 24_000).full_in_s == pytest.approx(100 * DAY_S, abs=1)
 
 
 async def test_the_status_continues_the_samples_of_an_earlier_process():
