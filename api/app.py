@@ -419,7 +419,7 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
 
     # The console uses a second instance of the operator API, which has additional routes for events, traffic and
     # settings. The instance is built on first use.
-    more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config)]
+    more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config, meta)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
     subjects = ROUTE_PREFIXES | {b"events": (), b"traffic": (), b"settings": ()}
     behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))

@@ -19,6 +19,7 @@ RETIRED_FILE = "credentials.retired"
 
 It prevents an outdated environment variable from reinstating an old secret.
 """
+APPLIED_SETTINGS_FILE = "settings.applied.toml"
 APPLIED_VARIABLES_FILE = "variables.applied"
 """The file that lists the settings taken from MinIO's environment variables.
 
@@ -87,7 +88,7 @@ HOST_FILES = (
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile(CHANGES_FILE, is_set_aside=True),
     HostFile(CHOICES_FILE, is_needed=True, in_setup=True),
-    HostFile("settings.applied.toml"),
+    HostFile(APPLIED_SETTINGS_FILE),
     # A recovery moves `cluster.toml` aside after all other files, because this file marks the folder as a cluster.
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),
 )

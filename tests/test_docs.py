@@ -11,6 +11,7 @@ import pytest
 from api.cli.monitoring.commands import ALERTS
 from cluster.config import Config
 from cluster.limits import GIB, KIB, MIB, RENAMED_SETTINGS, Limits, Timings
+from cluster.local.common_settings import COMMON_SETTINGS
 from metaraft.rows.schema import LEVEL
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -130,6 +131,13 @@ def test_each_section_of_the_configuration_is_described_with_all_its_keys(field:
     text = "".join(section for section in page.split("\n## ")[1:] if name in section)
     first_cells = "".join(re.findall(r"^\| (.+?) \|", text, re.MULTILINE))
     assert [key for key in kind.__struct_encode_fields__ if f"`{key}`" not in first_cells] == []
+
+
+@pytest.mark.parametrize("key", COMMON_SETTINGS)
+def test_configuration_page_explains_a_common_setting_as_the_console_does(key: str) -> None:
+    without_links = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", CONFIGURATION)
+    cells = re.findall(rf"^\| `{key.rpartition('.')[2]}` \|.*\| (.+) \|$", without_links, re.MULTILINE)
+    assert COMMON_SETTINGS[key].meaning in cells
 
 
 def test_configuration_page_has_every_previous_name() -> None:

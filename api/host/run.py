@@ -160,7 +160,7 @@ def _run_nodes_with_restarts(
 
 
 def _stop_background_checks_and_restores(folder: Path) -> None:
-    """Stop any check or restore that was started through the operator API.
+    """Stop any check, backup or restore that was started through the operator API.
 
     These processes outlive their API process, and would keep the drive of a stopped host busy.
     """

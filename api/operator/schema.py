@@ -272,12 +272,22 @@ class HostFacts(msgspec.Struct):
 class ProtectionFacts(msgspec.Struct):
     """Whether the data survives the loss of any one host, and of any one drive, once all nodes are up and all chunks
     have their replicas. Buckets whose owners chose a single copy are left out, and are counted in
-    `single_copy_buckets`. `summary` explains this in sentences."""
+    `single_copy_buckets`. `summary` explains this in sentences, and `drive_risk` is the first of them that names a
+    drive which must not be lost."""
 
     survives_host: bool
     survives_drive: bool
     single_copy_buckets: int
     summary: list[str]
+    drive_risk: str = ""
+
+
+class ToleranceFacts(msgspec.Struct):
+    """What can be lost at present without losing data or stopping, in words. `losses` is a phrase such as `any one
+    drive`, and `detail` gives its reason or its limits."""
+
+    losses: str
+    detail: str
 
 
 class RoomFacts(msgspec.Struct):
@@ -339,6 +349,9 @@ class ClassFacts(msgspec.Struct):
     coded: tuple[int, int] | None
     may_need_recovery: bool = False
     """Whether the metadata can lose its quorum with the drives of `survives_disks` disks."""
+    survives_drives: int = 0
+    """A number of drives whose loss the objects survive, even if each drive has several disks."""
+    tolerance: ToleranceFacts | None = None
 
 
 class RepairFacts(msgspec.Struct):
@@ -699,6 +712,9 @@ class StatusFacts(msgspec.Struct):
     backlogs: list[BacklogFacts] = []
     lost_objects: LostObjectsFacts | None = None
     growth: GrowthFacts | None = None
+    tolerance: ToleranceFacts | None = None
+    coded: str = ""
+    """The erasure coding of new buckets, such as `4+2`, or empty if they get `copies` replicas."""
     at_risk: bool | None = None
     needs_failed_disks: bool | None = None
     role: str = "primary"

@@ -4,6 +4,7 @@ A setting's key is `SECTION.NAME`, or one of `copies`, `coded` and `oidc`. The v
 sections. The value None removes a setting, which restores its default.
 """
 
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ import msgspec
 
 from cluster.config import FILE_NAME, Config, parse_toml, validate_config
 from cluster.errors import Refused
+from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.limits import RENAMED_SETTINGS
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import Document, edit_config
@@ -21,6 +23,13 @@ SHARED_SETTINGS = (
     *("s3", "oidc", "ldap", "audit", "alerts", "outbound", "metrics", "mirror", "clock", "limits", "timings"),
 )
 """The configuration keys and sections that are the same on all hosts."""
+
+HTTPS_KEYS = ("public_url", "public_listen", "public_operator")
+"""The keys of `[s3]` that the settings file of `trilith autojoin` overrides only if it contains them."""
+
+_UNUSED_BY_MEMBERS_AND_DISKS = frozenset(
+    {"limits.repair_bytes_per_s", "timings.absent_after_s", "timings.console_session_s", "timings.upload_abandoned_s"}
+)
 
 
 def setting_keys(config: Config) -> list[str]:
@@ -38,6 +47,40 @@ def setting_value(config: Config, key: str) -> Any:
     for name in key.split("."):
         value = getattr(value, name)
     return msgspec.to_builtins(value)
+
+
+def parse_setting_value(config: Config, key: str, text: str) -> Any:
+    """Parse a setting's value as a person types it: strings need no quotes, and lists need no brackets."""
+    current = 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key)
+    is_text, is_list = current is None or isinstance(current, str), isinstance(current, list | tuple)
+    try:
+        value = tomllib.loads(f"value = {text}")["value"]
+    except (tomllib.TOMLDecodeError, RecursionError):
+        value = text
+    if is_list and not isinstance(value, list):
+        text = value if isinstance(value, str) else text
+        separator = ";" if "=" in text else ","  # LDAP DNs contain commas, so a list of DNs is separated by semicolons
+        return [part.strip() for part in text.split(separator) if part.strip()]
+    return text if is_text and not isinstance(value, str) else value
+
+
+def needs_host_restart(key: str) -> bool:
+    """Return whether members or chunk daemons may use a setting. They read their settings only when they start."""
+    return key.startswith(("limits.", "timings.", "clock.")) and key not in _UNUSED_BY_MEMBERS_AND_DISKS
+
+
+def changes_needing_host_restart(before: Config, after: Config) -> list[str]:
+    """Return the keys of the changed settings that take full effect only after a restart of the host."""
+    keys = filter(needs_host_restart, setting_keys(after))
+    return [key for key in keys if setting_value(before, key) != setting_value(after, key)]
+
+
+def keys_from_settings_file(config: Config) -> list[str]:
+    """Return the keys of the settings that `trilith autojoin --settings` overwrites at each start. Blocks."""
+    file = Path(config.base, APPLIED_SETTINGS_FILE)
+    given = parse_shared_settings(file.read_bytes(), file) if file.exists() else {}
+    kept = {f"s3.{name}" for name in HTTPS_KEYS if name not in given.get("s3", ())}
+    return [key for key in setting_keys(config) if key.partition(".")[0] in given and key not in kept]
 
 
 def parse_shared_settings(text: bytes, file: Path) -> dict[str, Any]:

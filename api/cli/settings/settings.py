@@ -1,7 +1,6 @@
 """`trilith settings`: shows and changes the settings of `cluster.toml` that all hosts share."""
 
 import difflib
-import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -20,9 +19,16 @@ from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED_SETTINGS
+from cluster.local.common_settings import COMMON_SETTINGS
 from cluster.local.redacted_settings import redact_settings
 from cluster.local.server_layout import record_changed_default
-from cluster.local.settings import change_settings, parse_shared_settings, setting_keys, setting_value
+from cluster.local.settings import (
+    change_settings,
+    changes_needing_host_restart,
+    parse_setting_value,
+    parse_shared_settings,
+    setting_keys,
+)
 
 _LISTED_KEYS_MAX = 3
 
@@ -36,15 +42,20 @@ def settings() -> None:
 
 @settings.command("list")
 @click.option("--all", "with_defaults", is_flag=True, help="Also list the settings that have their default value.")
+@click.option("--explain", is_flag=True, help="List the common settings, each with its meaning.")
 @dir_option("the cluster")
 @json_option
-def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
+def list_settings(with_defaults: bool, explain: bool, directory: str | None, as_json: bool) -> None:
     """List the shared settings, with this host's values. `trilith status` reports any host whose settings differ."""
-    shown = redact_settings(load_cluster_config(directory), with_defaults=with_defaults)
+    shown = redact_settings(load_cluster_config(directory), with_defaults=with_defaults or explain)
+    if explain and not with_defaults:
+        shown = {key: shown[key] for key in COMMON_SETTINGS}
     if as_json:
         print_json(shown)
         return
     for key, value in shown.items():
+        if explain and key in COMMON_SETTINGS:
+            click.echo(f"# {COMMON_SETTINGS[key].title}: {COMMON_SETTINGS[key].meaning}")
         click.echo(f"{key} is not set" if value is None else f"{key} = {toml_value(value)}")
     if not shown:
         print_message("all settings have their defaults; --all lists them")
@@ -80,9 +91,7 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
         if not is_pair:
             raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
         key = _validate_setting_key(config, key.strip())
-        values[key] = parse_setting_value(
-            text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key)
-        )
+        values[key] = parse_setting_value(config, key, text)
     for key, value in values.items():
         warn(
             f"{key} seems to contain a variable, which is not expanded"
@@ -100,21 +109,6 @@ def remove_settings(keys: tuple[str, ...], no_wait: bool, directory: str | None)
     """Reset settings to their defaults on all hosts."""
     config = load_cluster_config(directory)
     _apply_settings(config, dict.fromkeys(_validate_setting_key(config, key) for key in keys), no_wait=no_wait)
-
-
-def parse_setting_value(text: str, current: object) -> Any:
-    """Parse a setting's value from the command line, where strings need no quotes and lists need no brackets. The
-    current value, `current`, determines the type."""
-    is_text, is_list = current is None or isinstance(current, str), isinstance(current, list | tuple)
-    try:
-        value = tomllib.loads(f"value = {text}")["value"]
-    except tomllib.TOMLDecodeError:
-        value = text
-    if is_list and not isinstance(value, list):
-        text = value if isinstance(value, str) else text
-        separator = ";" if "=" in text else ","  # LDAP DNs contain commas, so a list of DNs is separated by semicolons
-        return [part.strip() for part in text.split(separator) if part.strip()]
-    return text if is_text and not isinstance(value, str) else value
 
 
 def _validate_setting_key(config: Config, key: str) -> str:
@@ -146,7 +140,7 @@ def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) ->
         print_message(
             "this host has only one API process, so clients get no response for a few seconds while it restarts"
         )
-    if (wanted.limits, wanted.timings) != (config.limits, config.timings):
+    if any(not key.startswith("clock.") for key in changes_needing_host_restart(config, wanted)):
         print_message(
             "members and disks apply new limits and timings only at their next start: restart one host at a time"
         )

@@ -13,7 +13,8 @@ from api.host.admin.layout import adapt_to_replaced_drive, require_space_on_new_
 from api.host.admin.replace_disk import replace_disk
 from api.host.admin.replace_member import prepare_member, replace_member
 from api.host.admin.reshape import reshape_server
-from api.runtime.workers.tasks import CancelDriveChange, PrepareMember, Reshape, Task
+from api.host.session import run_with_admin
+from api.runtime.workers.tasks import CancelDriveChange, PrepareMember, Reshape, ScheduleBackup, Task
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.supervisor import wait_until_host_files_saved
@@ -28,6 +29,9 @@ def main(folder: Path, task: Task) -> None:
             reshape_server(config, [*map(Path, task.new)])
         elif isinstance(task, CancelDriveChange):
             cancel_reported_change(config, task.change)
+        elif isinstance(task, ScheduleBackup):
+            command = task.command
+            run_with_admin(config, lambda admin: admin.meta.commit(command), quiet=True)
         elif isinstance(config.node_named(task.name), MemberConfig):
             require_space_on_new_drive(config, task.name)
             replace_member(config, task.name)

@@ -10,12 +10,9 @@ from pathlib import Path
 from cluster.config import FILE_NAME, parse_toml
 from cluster.disk import write_file
 from cluster.errors import Unavailable
+from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.local.sections import Document, edit_config
-from cluster.local.settings import parse_shared_settings
-
-APPLIED_FILE = "settings.applied.toml"
-
-_HTTPS_KEYS = ("public_url", "public_listen", "public_operator")
+from cluster.local.settings import HTTPS_KEYS, parse_shared_settings
 
 
 def apply_settings(folder: Path, file: Path) -> None:
@@ -25,13 +22,13 @@ def apply_settings(folder: Path, file: Path) -> None:
     (BadConfig), and changes nothing, if the file is not valid. Raises Unavailable (ConfigInUse, NotStored) if the
     change cannot be written.
     """
-    text, applied = file.read_bytes(), folder / APPLIED_FILE
+    text, applied = file.read_bytes(), folder / APPLIED_SETTINGS_FILE
     wanted = parse_shared_settings(text, file)
     previous = parse_shared_settings(applied.read_bytes(), applied) if applied.exists() else {}
 
     def change(document: Document) -> None:
         s3 = document.get("s3", {})
-        kept = {key: s3[key] for key in _HTTPS_KEYS if key in s3 and key not in previous.get("s3", ())}
+        kept = {key: s3[key] for key in HTTPS_KEYS if key in s3 and key not in previous.get("s3", ())}
         for name in previous:
             document.pop(name, None)
         document.update(wanted)

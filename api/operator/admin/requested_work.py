@@ -1,5 +1,5 @@
-"""Runs a check or a restore for the operator API in a separate process, because it may take days and need much memory
-or CPU time.
+"""Runs a check, a backup or a restore for the operator API in a separate process, because it may take days and need
+much memory or CPU time.
 
 The process outlives the client's connection and the API process. Its state is stored in files in the host's `run`
 folder, which keep the latest request of each kind. The process holds a lock while it runs.
@@ -23,7 +23,7 @@ from cluster.disk import lock_file, write_file
 from cluster.errors import UNDECODABLE
 from cluster.linux import fcntl
 
-KINDS = CHECK, RESTORE = "check", "restore"
+KINDS = BACKUP, CHECK, RESTORE = "backup", "check", "restore"
 
 POLL_S = 0.2
 
@@ -111,10 +111,10 @@ class BackgroundProcess:
         return None
 
     def stop(self) -> None:
-        """Kill the running process and its children, if there is one."""
+        """Stop the running process and its children, if there is one. A backup gets time to release its locks."""
         if self._is_running() and (started := self.read_latest_record()) is not None:
             with suppress(ProcessLookupError):
-                os.killpg(started.pid, signal.SIGKILL)
+                os.killpg(started.pid, signal.SIGTERM if self.kind == BACKUP else signal.SIGKILL)
 
     def state_file(self, suffix: str) -> Path:
         return self.config.path(self.config.run) / f"requested-{self.kind}{suffix}"

@@ -7,8 +7,10 @@ import msgspec
 from api.operator.admin.action import Plan
 from cluster.exit_codes import CommandExit
 from cluster.volumes import Capacity
+from metaraft.protocol.commands.backups import BACKUP_INTERVAL_S_MAX, DESTINATION_BYTES_MAX
 
 type _NonNegativeInt = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+type _Destination = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$", max_length=DESTINATION_BYTES_MAX)]
 
 
 class ListedDisk(msgspec.Struct, frozen=True):
@@ -162,6 +164,40 @@ class ScheduleList(msgspec.Struct, frozen=True):
     schedules: list[ListedSchedule]
 
 
+class BackupDestination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A destination of full backups: the absolute path of a folder, or `target:NAME[/PREFIX]`."""
+
+    destination: _Destination
+
+
+class BackupOptions(BackupDestination, frozen=True):
+    """The options `--every` and `--keep` of `trilith backup add --full`. If `keep` is 0, all runs are kept."""
+
+    every_s: Annotated[int, msgspec.Meta(ge=60, le=BACKUP_INTERVAL_S_MAX)] | None = None
+    keep: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
+
+
+class BackupOutcome(msgspec.Struct, frozen=True):
+    """A saved backup run. `problems` lists what the run lacks or has left undone, and `notes` has advice."""
+
+    run: str
+    problems: list[str]
+    notes: list[str]
+
+
+class LatestBackup(msgspec.Struct, frozen=True):
+    """The latest backup that was requested on a host through the operator API.
+
+    `request` is null if there has been none. A finished backup has an `outcome` or an `error`.
+    """
+
+    request: BackupOptions | None = None
+    began_ms: int = 0
+    running: bool = False
+    outcome: BackupOutcome | None = None
+    error: str = ""
+
+
 class _BackupSelection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     destination: str
     run: str | None = None
@@ -194,11 +230,21 @@ class SavedObject(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SavedRunFacts(msgspec.Struct, frozen=True):
-    """One run of a full backup. `whole` is true unless the run is known to be missing objects."""
+    """One run of a full backup. `whole` is true unless the run is known to be missing objects. The run has
+    `content_bytes` in chunks, and had to send `sent_bytes`."""
 
     name: str
     time: str
     whole: bool
+    content_bytes: int = 0
+    sent_bytes: int = 0
+
+
+class SavedRuns(msgspec.Struct, frozen=True):
+    """The runs at a destination, oldest first, and the names of the runs that cannot be read."""
+
+    runs: list[SavedRunFacts]
+    unreadable: list[str]
 
 
 class BackupListing(msgspec.Struct, frozen=True):

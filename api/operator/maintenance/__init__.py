@@ -1,1 +1,1 @@
-"""The routes that list and change disks, run checks and restore from backups, built on `api.operator.admin`."""
+"""The routes that list and change disks, run checks, and make and restore backups, built on `api.operator.admin`."""

@@ -1,19 +1,100 @@
-"""Lists a backup or restores objects from it for the operator API, in a separate process (`api.host.backup.requested`).
+"""Makes a backup, lists it or restores from it for the operator API, in a separate process
+(`api.host.backup.requested`).
 
-Only recorded backup destinations are opened, so a caller cannot read other folders of the host.
+* Only recorded backup destinations are read, so a caller cannot read other folders of the host.
+* Only the root key can back up to a new folder. An administrator can use a target or a recorded folder.
 """
 
 import sys
+from collections.abc import Callable
 
 import msgspec
 import trio
 
+from api.core.access.call import Call
+from api.core.access.principal import access_denied_error
 from api.operator.admin.action import Admin
-from api.operator.admin.requested_work import RESTORE, BackgroundProcess, ProcessResult, StartedProcess
-from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, LatestRestore
+from api.operator.admin.requested_work import BACKUP, POLL_S, RESTORE, BackgroundProcess, ProcessResult, StartedProcess
+from api.operator.admin.schema import (
+    BackupDestination,
+    BackupGet,
+    BackupListing,
+    BackupLs,
+    BackupOptions,
+    BackupOutcome,
+    Extracted,
+    LatestBackup,
+    LatestRestore,
+    SavedRuns,
+)
+from api.runtime.workers.tasks import ScheduleBackup, run_task_in_subprocess
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
+from metaraft.protocol.commands.backups import BackupRecord, BackupSchedule, SetBackupSchedule
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+
+START_WAIT_S = 30.0
+"""How long a request waits for its backup to begin. The process first checks the destination, which may hang."""
+
+
+async def start_backup(admin: Admin, request: BackupOptions, call: Call) -> LatestBackup:
+    """Start a full backup on this host, and return its state once it has begun. The backup outlives the request.
+
+    Raises Refused (AccessDenied, BadDestination) if the caller cannot use the destination, Refused (BackupRunning) if
+    another backup is in the way, and Unavailable (BackupFailed) if the process fails.
+    """
+    if not request.destination.startswith(("/", "target:")):
+        raise Refused("BadDestination", "the destination must be the absolute path of a folder, or target:NAME")
+    record = await _find_record(admin, request.destination)
+    host = record.good.host if record.good and record.good.full else ""
+    if request.destination.startswith("/") and not host and call.principal.kind != "root":
+        raise access_denied_error(call.principal, "back up to a new folder", "; that needs the root key")
+    work, key = BackgroundProcess(admin.config, BACKUP), call.idempotency or call.trace_id
+
+    def start() -> StartedProcess:
+        if record.running and not ((latest := work.read_latest_record()) and latest.key == key):
+            raise Refused("BackupRunning", f"a backup to this destination is already running on {record.running.host}")
+        try:
+            return work.start(request, key, _command_line(admin.config, "add", request, host))
+        except BlockingIOError:
+            raise Refused("BackupRunning", "another backup is running on this host; wait for it, or stop it") from None
+        except OSError as error:
+            raise Unavailable("BackupFailed", f"the backup cannot be started: {error}") from error
+
+    started = await trio.to_thread.run_sync(start)
+    with trio.move_on_after(START_WAIT_S):
+        while (ended := await trio.to_thread.run_sync(work.read_result, started)) is None:
+            if (await _find_record(admin, request.destination)).running:
+                break
+            await trio.sleep(POLL_S)
+        else:
+            return LatestBackup(request, started.began_ms, outcome=_decode_result(ended, BackupOutcome))
+    return LatestBackup(request, started.began_ms, running=True)
+
+
+async def latest_backup(admin: Admin) -> LatestBackup:
+    """Return the state of the latest backup that was requested on this host. A failure is left out once a later run has
+    succeeded."""
+    work = BackgroundProcess(admin.config, BACKUP)
+    latest = await trio.to_thread.run_sync(_latest_state, work, LatestBackup, BackupOptions, BackupOutcome)
+    good = (await _find_record(admin, latest.request.destination)).good if latest.request and latest.error else None
+    return LatestBackup() if good and good.began_ms > latest.began_ms else latest
+
+
+async def change_schedule(admin: Admin, request: BackupOptions) -> None:
+    """Set the schedule of a destination that has a full backup, or remove the schedule if `every_s` is None.
+
+    Raises Refused (BadDestination, NoSuchSchedule) if the cluster has no such backup or schedule.
+    """
+    if (await _find_record(admin, request.destination)).schedule is None:
+        await _require_recorded_backup(admin, request.destination)
+    schedule = BackupSchedule(request.every_s, request.keep) if request.every_s else None
+    await run_task_in_subprocess(admin.config, ScheduleBackup(SetBackupSchedule(request.destination, schedule)))
+
+
+async def list_saved_runs(admin: Admin, lock: trio.Lock, request: BackupDestination) -> SavedRuns:
+    """List the runs of a full backup. See `list_backup_run` for `lock` and the errors."""
+    return await _read_in_process(await _backup_command(admin, "runs", request), lock, SavedRuns)
 
 
 async def list_backup_run(admin: Admin, lock: trio.Lock, request: BackupLs) -> BackupListing:
@@ -22,13 +103,16 @@ async def list_backup_run(admin: Admin, lock: trio.Lock, request: BackupLs) -> B
     Raises Refused if the destination or the path is not in a backup, and Unavailable (BackupUnread) if the process
     fails.
     """
-    command = await _backup_command(admin, "ls", request)
+    return await _read_in_process(await _backup_command(admin, "ls", request), lock, BackupListing)
+
+
+async def _read_in_process[T](command: list[str], lock: trio.Lock, shape: type[T]) -> T:
     try:
         async with lock:
             done = await trio.run_process(command, capture_stdout=True, check=False)
     except OSError as error:
         raise Unavailable("BackupUnread", f"the process that reads the backup cannot be started: {error}") from error
-    return _decode_result(ProcessResult(str(done.returncode), done.stdout.decode(errors="replace")), BackupListing)
+    return _decode_result(ProcessResult(str(done.returncode), done.stdout.decode(errors="replace")), shape)
 
 
 async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
@@ -57,41 +141,60 @@ async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
 
 def latest_restore(config: Config) -> LatestRestore:
     """Return the state of the latest restore that was requested on this host. Blocks; call it in a thread."""
-    work = BackgroundProcess(config, RESTORE)
+    return _latest_state(BackgroundProcess(config, RESTORE), LatestRestore, BackupGet, Extracted)
+
+
+def _latest_state[T](work: BackgroundProcess, state: Callable[..., T], options: type, outcome: type) -> T:
     if (started := work.read_latest_record()) is None:
-        return LatestRestore()
-    request, ended = _decode_restore_request(started), work.read_result(started)
+        return state()
+    request: object = msgspec.json.decode(started.request, type=options)
+    ended = work.read_result(started)
     try:
-        return LatestRestore(request, started.began_ms, ended is None, ended and _decode_result(ended, Extracted))
+        return state(request, started.began_ms, ended is None, ended and _decode_result(ended, outcome))
     except (Refused, Unavailable) as error:
-        return LatestRestore(request, started.began_ms, error=error.message)
+        return state(request, started.began_ms, error=error.message)
 
 
 def _decode_restore_request(started: StartedProcess) -> BackupGet:
     return msgspec.json.decode(started.request, type=BackupGet)
 
 
-async def _backup_command(admin: Admin, verb: str, request: BackupLs | BackupGet) -> list[str]:
+async def _find_record(admin: Admin, destination: str) -> BackupRecord:
     records = (await admin.meta.read_or_default(ListBackups(), BackupsFound())).records
-    good = next((one.good for one in records if one.destination == request.destination), None)
-    if good is None or not good.full or "://" in request.destination:
+    return next((one for one in records if one.destination == destination), BackupRecord(destination))
+
+
+async def _require_recorded_backup(admin: Admin, destination: str) -> str:
+    """Return the host that made the last full backup in a folder or a target. Raises Refused (BadDestination) if there
+    is no such backup."""
+    good = (await _find_record(admin, destination)).good
+    if good is None or not good.full or "://" in destination:
         raise Refused("BadDestination", "the cluster has no record of a full backup in this folder or target")
-    arguments = admin.config.base, verb, msgspec.json.encode(request).decode(), good.host
+    return good.host
+
+
+async def _backup_command(admin: Admin, verb: str, request: BackupDestination | BackupLs | BackupGet) -> list[str]:
+    return _command_line(admin.config, verb, request, await _require_recorded_backup(admin, request.destination))
+
+
+def _command_line(config: Config, verb: str, request: msgspec.Struct, host: str) -> list[str]:
+    arguments = config.base, verb, msgspec.json.encode(request).decode(), host
     return [sys.executable, "-P", "-X", "utf8", "-m", "api.host.backup.requested", *arguments]
 
 
 def _decode_result[T](ended: ProcessResult, shape: type[T]) -> T:
+    work, failure = ("backup", "BackupFailed") if shape is BackupOutcome else ("restore", "BackupUnread")
     if ended.is_replaced:
-        raise Refused("BackupUnread", "a later restore has replaced the result of this restore")
+        raise Refused(failure, f"a later {work} has replaced the result of this {work}")
     if not ended.code:
-        raise Refused("BackupUnread", "the restore was stopped before it finished; repeat it to continue")
+        raise Refused(failure, f"the {work} was stopped before it finished; repeat it to continue")
     try:
         if ended.code == "0":
             return msgspec.json.decode(ended.report, type=shape)
         code, message = msgspec.json.decode(ended.report, type=tuple[str, str])
     except UNDECODABLE as error:
-        failed = f"the process that reads the backup exited with code {ended.code}"
-        raise Unavailable("BackupUnread", ": ".join((failed, *ended.notes[-1:]))) from error
+        failed = f"the process that accesses the backup exited with code {ended.code}"
+        raise Unavailable(failure, ": ".join((failed, *ended.notes[-1:]))) from error
     # Replace other error codes, because they may come from another store (such as AccessDenied) and must not be
     # mistaken for errors of the operator API.
-    raise Refused(code if code in ("BadDestination", "NotInBackup") else "BackupUnread", message)
+    raise Refused(code if code in ("BadDestination", "NotInBackup") else failure, message)

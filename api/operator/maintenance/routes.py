@@ -14,11 +14,13 @@ from api.operator.admin.action import Admin
 from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.disks.listing import list_disks
 from api.operator.admin.requested_checks import latest_check, run_check
-from api.operator.admin.requested_work import CHECK, RESTORE, BackgroundProcess
+from api.operator.admin.requested_work import BACKUP, CHECK, RESTORE, BackgroundProcess
 from api.operator.admin.schema import (
+    BackupDestination,
     BackupGet,
     BackupListing,
     BackupLs,
+    BackupOptions,
     CheckOutcome,
     CheckRequest,
     DiskDrain,
@@ -29,11 +31,21 @@ from api.operator.admin.schema import (
     DiskSetting,
     DriveChange,
     Extracted,
+    LatestBackup,
     LatestCheck,
     LatestRestore,
+    SavedRuns,
     ScheduleList,
 )
-from api.operator.maintenance.backups import latest_restore, list_backup_run, run_restore
+from api.operator.maintenance.backups import (
+    change_schedule,
+    latest_backup,
+    latest_restore,
+    list_backup_run,
+    list_saved_runs,
+    run_restore,
+    start_backup,
+)
 from api.operator.maintenance.slow_work import SlowRequestRunner
 from api.operator.request import NO_STORE
 from api.operator.schema import HostList, LateFailure, StatusFacts
@@ -131,7 +143,9 @@ def maintenance_blueprint(
         return slow.respond(work)
 
     _add_cancel_route(blueprint, admin, slow)
-    _add_backup_routes(blueprint, admin, slow)
+    process_lock = trio.Lock()  # each process that a backup route waits for needs much memory
+    _add_backup_routes(blueprint, admin, slow, process_lock)
+    _add_restore_routes(blueprint, admin, slow, process_lock)
     return blueprint
 
 
@@ -153,8 +167,8 @@ def _add_cancel_route(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunne
         return slow.respond(work)
 
 
-def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner) -> None:
-    config, listing_lock = admin.config, trio.Lock()
+def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner, process_lock: trio.Lock) -> None:
+    config, manages_backups = admin.config, partial(described, action="trilith:ManageBackups")
 
     @blueprint.get("/backups/schedules")
     @described(action="trilith:ReadStatus", returns=ScheduleList)
@@ -163,13 +177,60 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunn
         begin_request("trilith:ListBackupSchedules")
         return jsonify(await list_schedules(admin)), NO_STORE
 
+    @blueprint.post("/backups/schedules")
+    @manages_backups(body=BackupOptions, status=204)
+    async def set_backup_schedule() -> ResponseReturnValue:
+        """Set the schedule of a destination that has a full backup. Without `every_s`, remove the schedule."""
+        call, body = begin_request("trilith:SetBackupSchedule"), await read_body(BackupOptions, config.limits)
+        call.notes.resource = f"/backups/schedules/{body.destination}"
+        async with process_lock:
+            await _reauthorize_request(admin, call)
+            await change_schedule(admin, body)
+        return "", 204
+
+    @blueprint.post("/backups/add")
+    @manages_backups(body=BackupOptions, returns=(LatestBackup, LateFailure))
+    async def add_backup() -> ResponseReturnValue:
+        """Start a full backup on this host, and with `every_s` schedule it. A new folder needs the root key."""
+        call, body = begin_request("trilith:StartBackup"), await read_body(BackupOptions, config.limits)
+        call.notes.resource = f"/backups/add/{body.destination}"
+        await _reauthorize_request(admin, call)
+        return slow.respond(partial(start_backup, admin, body, call))
+
+    @blueprint.get("/backups/add")
+    @manages_backups(returns=LatestBackup)
+    async def get_latest_backup() -> ResponseReturnValue:
+        """Return the latest backup that was requested on this host. A backup continues if its client disconnects."""
+        begin_request("trilith:GetBackup")
+        return jsonify(await latest_backup(admin)), NO_STORE
+
+    @blueprint.delete("/backups/add")
+    @manages_backups(status=204)
+    async def stop_running_backup() -> ResponseReturnValue:
+        """Stop the backup that was requested on this host. The next run reuses what this run has sent."""
+        begin_request("trilith:StopBackup")
+        await trio.to_thread.run_sync(BackgroundProcess(config, BACKUP).stop)
+        return "", 204
+
+    @blueprint.post("/backups/runs")
+    @manages_backups(body=BackupDestination, returns=(SavedRuns, LateFailure))
+    async def list_backup_runs() -> ResponseReturnValue:
+        """List the runs of a full backup."""
+        call, body = begin_request("trilith:ListBackupRuns"), await read_body(BackupDestination, config.limits)
+        await _reauthorize_request(admin, call)
+        return slow.respond(partial(list_saved_runs, admin, process_lock, body))
+
+
+def _add_restore_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner, process_lock: trio.Lock) -> None:
+    config = admin.config
+
     @blueprint.post("/backups/ls")
     @described(action="trilith:RestoreObjects", body=BackupLs, returns=(BackupListing, LateFailure))
     async def list_backup() -> ResponseReturnValue:
         """List the runs of a full backup, and the buckets or one folder of a run."""
         call, body = begin_request("trilith:ListBackup"), await read_body(BackupLs, config.limits)
         await _reauthorize_request(admin, call)
-        return slow.respond(partial(list_backup_run, admin, listing_lock, body))
+        return slow.respond(partial(list_backup_run, admin, process_lock, body))
 
     @blueprint.post("/backups/get")
     @described(action="trilith:RestoreObjects", body=BackupGet, returns=(Extracted, LateFailure))

@@ -44,7 +44,8 @@ class SlowRequestRunner:
     async def _open_body_stream(self, work: Work) -> AsyncIterator[AsyncIterator[bytes]]:
         if self._running >= RUNNING_MAX:
             raise Unavailable(
-                "SlowDown", f"{RUNNING_MAX} checks, restores or disk changes are already in progress; try again later"
+                "SlowDown",
+                f"{RUNNING_MAX} checks, backups, restores or disk changes are already in progress; try again later",
             )
         self._running += 1
         run = _RunningSlowRequest()

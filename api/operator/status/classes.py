@@ -1,8 +1,9 @@
 """The status section for storage classes: their content, their free space, and whether they have enough disks."""
 
 from collections import Counter
+from itertools import accumulate
 
-from api.core.data.coding.bucket_schemes import tolerated_disk_losses
+from api.core.data.coding.bucket_schemes import parse_storage_scheme, tolerated_disk_losses
 from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_erasure_coded_bytes
 from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import ClassFacts, StatusFacts
@@ -53,10 +54,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     facts.classes = [_build_class_status(one, space, survey) for one in (standard, *others)]
     # The buckets in STANDARD have schemes of their own, so the weakest of them decides what may be lost.
     schemes, first = await survey.read_once_per_poll(read_redundancy_schemes_in_use), facts.classes[0]
-    first.survives_disks = min([first.survives_disks, *map(tolerated_disk_losses, schemes)])
+    default = [parse_storage_scheme(survey.config.coded)] if "+" in survey.config.coded else []
+    first.survives_disks = min([first.survives_disks, *map(tolerated_disk_losses, (*schemes, *default))])
     first.survives_zone &= first.survives_disks > 0
     for one in facts.classes:
-        drives = {status.volume.drive for status in statuses if status.name in one.disks} - {""}
+        disks_by_drive = Counter(status.volume.drive for status in statuses if status.name in one.disks)
+        lost = accumulate(sorted(disks_by_drive.values(), reverse=True))
+        one.survives_drives, drives = sum(disks <= one.survives_disks for disks in lost), disks_by_drive.keys() - {""}
         members = Counter(
             drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) in drives
         )
@@ -77,6 +81,7 @@ def limit_tolerance_to_proven_losses(facts: StatusFacts) -> None:
     """Lower the number of disks that each storage class may lose, while chunks lack replicas or fragments."""
     for one in facts.classes if facts.under_replicated else ():
         one.survives_disks = min(one.survives_disks, int(facts.at_risk is False))
+        one.survives_drives = min(one.survives_drives, one.survives_disks)
         one.survives_zone &= one.survives_disks > 0
 
 

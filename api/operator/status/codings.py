@@ -7,7 +7,7 @@ from api.core.data.coding.bucket_schemes import (
     parse_storage_scheme,
     storage_schemes_in_use,
 )
-from api.core.data.coding.placement import unsupported_coding_reason
+from api.core.data.coding.placement import choose_automatic_erasure_coding, unsupported_coding_reason
 from api.core.data.layout import usable_erasure_coded_bytes
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
@@ -55,14 +55,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     limits, codings = survey.limits_for_usable_space, survey.facts.codings
     used = await read_erasure_schemes_in_use(survey)
     default = parse_storage_scheme(survey.config.coded) if "+" in survey.config.coded else None
-    if (
-        isinstance(default, ErasureCoded)
-        and default not in used
-        and not unsupported_coding_reason(default, space.disks)
-    ):
+    if survey.config.coded == "auto":
+        default = choose_automatic_erasure_coding(space.disks)
+    if isinstance(default, ErasureCoded) and not unsupported_coding_reason(default, space.disks):
+        survey.facts.coded = f"{default.k}+{default.m}"
         # List the default erasure coding scheme, so that its usable space is reported even if the server has no bucket
         # yet.
-        used[default] = []
+        used.setdefault(default, [])
     for scheme, names in used.items():
         if reason := unsupported_coding_reason(scheme, space.disks):
             buckets = f"{plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"

@@ -66,6 +66,7 @@ from api.operator.status import (
 from api.operator.status.causes import DRIVE_LOSS_NOT_TOLERATED_YET, merge_findings_by_root_cause
 from api.operator.status.growth import report_growth
 from api.operator.status.report import MetricTable, SectionReport, StatusInputs, StatusPollState
+from api.operator.status.tolerance import add_tolerance
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -237,6 +238,7 @@ class StatusReader:
         for host in facts.hosts:
             host.needed = "" if host.state == "down" else stopping.why_host_is_needed(survey, host)
         classes.limit_tolerance_to_proven_losses(facts)
+        add_tolerance(facts)
         report_growth(self._growth, facts, reports["disks"])
         for cause, names in group_by(facts.unknown, causes.__getitem__).items():
             overall.add(

@@ -283,21 +283,25 @@ def assess_failure_tolerance(
     # A node has never reported its drive; losing that drive is at worst like losing the node's whole host.
     if "" in drives:
         survives_drive &= not host_harms
-    lines = []
+    lines, drive_lines = [], []
     if len(hosts) == len(drives) == 1 and "" not in drives:
         disks = f"all {len(cluster.disks)} disks are on " if len(cluster.disks) > 1 else ""
-        lines.append(f"{disks}one drive: no protection against its loss")
+        lines += (drive_lines := [f"{disks}one drive: no protection against its loss"])
     elif not is_spread and not host_harms:
         lines.append("the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts")
     else:
         lines += _describe_loss_tolerance("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
-            lines += _describe_drive_loss(drives, drive_harms, cluster.folders, is_spread=len(hosts) > 1)
+            drive_lines = [*_describe_drive_loss(drives, drive_harms, cluster.folders, is_spread=len(hosts) > 1)]
+            lines += drive_lines
         lines += _describe_zone_loss(cluster, len(hosts))
     lines += _describe_coding_tolerance(cluster)
     if single_copy_buckets:
         lines.append(f"buckets with one copy do not survive the loss of a disk: {join_names(single_copy_buckets)}")
-    return ProtectionFacts(not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines)
+    risk = drive_lines[0] if drive_lines and drive_harms else ""
+    return ProtectionFacts(
+        not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines, risk
+    )
 
 
 def _unsurvivable_losses(cluster: ClusterLayout, domains: dict[str, list[DiskLocation]]) -> dict[str, str]:

@@ -12,6 +12,7 @@ from cluster.errors import Kind, Refused, TrilithError
 
 STATUS: dict[str, int] = {
     "AccessDenied": 403,
+    "BackupRunning": 409,
     "BadDigest": 400,
     "BucketAlreadyExists": 409,
     "BucketNotEmpty": 409,

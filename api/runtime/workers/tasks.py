@@ -10,6 +10,7 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Unavailable, WireError, error_from_wire
+from metaraft.protocol.commands.backups import SetBackupSchedule
 
 
 class ReplaceNode(msgspec.Struct, frozen=True, tag="replace_node"):
@@ -38,7 +39,13 @@ class CancelDriveChange(msgspec.Struct, frozen=True, tag="cancel_drive_change"):
     change: str
 
 
-type Task = ReplaceNode | PrepareMember | Reshape | CancelDriveChange
+class ScheduleBackup(msgspec.Struct, frozen=True, tag="schedule_backup"):
+    """Set or remove a backup schedule. The members accept that from an operator, but not from an API process."""
+
+    command: SetBackupSchedule
+
+
+type Task = ReplaceNode | PrepareMember | Reshape | CancelDriveChange | ScheduleBackup
 
 
 async def run_task_in_subprocess(config: Config, task: Task) -> None:

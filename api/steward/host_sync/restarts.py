@@ -16,6 +16,7 @@ import trio
 from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.idle import sleep_until_next_poll
+from cluster.local.settings import changes_needing_host_restart
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.process import read_pid
 
@@ -31,7 +32,7 @@ def mark_processes_outdated(before: Config, after: Config) -> None:
     run = Path(after.base, RUN_NAME)
     if after != before:
         run.mkdir(mode=0o700, exist_ok=True)
-        if (after.limits, after.timings, after.clock) != (before.limits, before.timings, before.clock):
+        if changes_needing_host_restart(before, after):
             (run / _LIMITS_MARKER).touch()
             # The marker names the running supervisor by the time of its file, which holds even if the clock is set.
             with suppress(FileNotFoundError):

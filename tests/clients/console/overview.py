@@ -35,7 +35,7 @@ def watch_cluster(visitor: Visitor) -> None:
         "The cluster works" if any(one["severity"] == "advice" for one in status["findings"]) else "Everything works"
     )
     stored, objects, usable, lost = page.locator(".figures strong").all_inner_texts()
-    assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No disk")
+    assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No drive")
     assert objects == f"{sum(one['objects'] for one in status['classes']):,}"
     assert page.locator(".host li > :first-child").all_inner_texts() == ["chunk-1", "chunk-2", "chunk-3"]
     assert "/c/chunk-1" in page.locator(".host li").first.inner_text()
@@ -52,6 +52,7 @@ def watch_cluster(visitor: Visitor) -> None:
     for name in ("chunk-1", "chunk-3", "meta-1", "steward-1"):
         page.get_by_role("rowheader", name=name).wait_for()
     visitor.see("All 3 disks are on one drive: no protection against its loss.")
+    assert "no drive" in page.get_by_role("row", name="STANDARD").first.inner_text()
     page.locator(".events li").first.wait_for()
 
 
@@ -60,7 +61,7 @@ def lose_a_host(visitor: Visitor) -> None:
     page, status = visitor.page, visitor.call("GET", "operator/status")
     host = {"state": "up", "services": [], "remedy": ""}
     status["hosts"] = [host | {"name": f"10.0.0.{n}", "disks": [f"chunk-{n}"], "members": [f"meta-{n}"]} for n in "123"]
-    status["protection"] |= {"survives_host": True, "survives_drive": True}
+    status["tolerance"] = {"losses": "any one host", "detail": "without losing data or stopping"}
     status["backups"] = [
         {"destination": "/mnt/backup", "every_s": 86400, "age_s": 7200, "full": True, "progress": 0.4},
         {"destination": "target:far", "every_s": 86400, "age_s": None, "error": "AccessDenied: no", "progress": None},
@@ -73,6 +74,7 @@ def lose_a_host(visitor: Visitor) -> None:
         visitor.see(text)
     assert page.get_by_role("progressbar", name="Backup").get_attribute("value") == "0.4"
     status["hosts"][2] |= {"state": "down", "remedy": "trilith host replace 10.0.0.3"}
+    status["tolerance"] = {"losses": "less than usual", "detail": "any one host, once everything is up and repaired"}
     down = {"text": "the host 10.0.0.3 is down: run `trilith host replace 10.0.0.3`", "since": "2026-03-01T09:30:12Z"}
     down |= {"host": "10.0.0.3", "folder": "/srv/trilith", "command": "trilith up --detach --dir /srv/trilith"}
     problems = [one | {"severity": "degraded"} for one in (down, {"text": "2 chunks are lost"})]

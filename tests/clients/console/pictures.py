@@ -26,6 +26,7 @@ PLACES = {
     "object": ("buckets/photos/2026/?show=2026/Hills at dawn.png", ", current"),
     "settings": ("settings/photos", "Each object has"),
     "timeline": ("timeline/backups", "release-4.2"),
+    "configuration": ("configuration", "Trusted proxies"),
 }
 """For each picture, its page and a text that appears late."""
 
@@ -84,11 +85,19 @@ def main(url: str, folder: str, *back_up: str) -> None:
             visitor.see(text)
             visitor.page.wait_for_function(f"() => {LOADED}")
             visitor.page.screenshot(path=f"{folder}/{name}.png")
-        take_overview(visitor, f"{folder}/overview.png")
+        visitor.go("backups")
+        visitor.press("Back up now")
+        visitor.page.get_by_text("Runs", exact=True).click()
+        visitor.page.get_by_role("link", name="Browse and restore").nth(1).wait_for()
+        visitor.see("completed")
+        visitor.page.locator(".notice").wait_for(state="detached")
+        visitor.page.screenshot(path=f"{folder}/backups.png", clip={"x": 0, "y": 0, "width": 1280, "height": 560})
         visitor.go("cluster")
         visitor.press("Drain chunk-4")
         visitor.see("are copied")
         visitor.page.screenshot(path=f"{folder}/drain.png")
+        visitor.press("Cancel")
+        take_overview(visitor, f"{folder}/overview.png")
         visitor.close()
 
 

@@ -9,7 +9,9 @@ from browser import Visitor, chromium
 def bring_back_from_backup(visitor: Visitor, destination: str) -> None:
     """The backup has `default/papers/<b>tax.txt`, which was deleted since."""
     visitor.go("overview")
-    for name in (destination, "default", "papers/"):
+    visitor.press(destination, "link")
+    visitor.press("Restore objects")
+    for name in ("default", "papers/"):
         visitor.press(name, "link")
     visitor.see("<b>tax.txt")
     visitor.audit()

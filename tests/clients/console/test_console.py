@@ -68,6 +68,19 @@ async def test_a_browser_brings_an_object_back_from_a_backup(tmp_path) -> None:
         await site.assert_readable(key)
 
 
+@pytest.mark.clients
+def test_a_browser_changes_settings_and_schedules_a_backup_on_a_server(tmp_path, monkeypatch) -> None:
+    python = environment("console", HERE / "requirements.txt")
+    monkeypatch.setenv("MINIO_REGION", "eu-north-1")
+    with Site() as site:
+        site.start()
+        [server], keys = site.servers, dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), site.key, strict=True))
+        line = [python, HERE / "administration.py", f"http://{server.address}:{server.ports[1]}", tmp_path]
+        subprocess.run(line, env=os.environ | keys, timeout=900, check=True)
+        assert 'alerts.webhook = "http://127.0.0.1:1/[hidden]"' in server.run("settings", "list").stdout
+        server.run("backup", "verify", str(tmp_path), "--read")
+
+
 def give_drives(server) -> None:
     """Give a host a system drive at /srv and three drives below /mnt, which only its own programs see there."""
     system = server.new_drive("srv", gib=100)

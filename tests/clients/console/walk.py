@@ -44,6 +44,8 @@ FRAME_CPU_S_MAX = 0.25
 SEEN = (
     "overview",
     "cluster",
+    "backups",
+    "configuration",
     "requests",
     "buckets",
     "buckets/mixed/",

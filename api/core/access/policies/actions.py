@@ -138,7 +138,7 @@ _ACTIONS_BY_RESOURCE_TYPE: dict[tuple[str, ResourceType], str] = {
     """,
     ("trilith", "bucket"): "CreateSnapshots ImportVersions ManageSnapshots ReadSnapshots",
     ("trilith", "cluster"): """
-        ManageDisks RestoreObjects RunChecks
+        ManageBackups ManageDisks RestoreObjects RunChecks
         ManageNamedKeys ManageQuotas ManageSettings ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets
         ReadUsers Restart
         TraceRequests

@@ -22,6 +22,7 @@ import { Settings } from "./pages/settings/settings.js";
 import { SignIn, isSsoCallback } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
 import { BackupBrowser } from "./pages/cluster/backup_browser.js";
+import { Backups } from "./pages/cluster/backups.js";
 import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
 import { callApi, hasPermission, onSessionExpired } from "./parts/api.js";
@@ -48,13 +49,14 @@ const PAGES = {
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
   cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
+  backups: { title: "Backups", icon: "restore", view: Backups, needs: "ReadStatus" },
   backup: { title: "Backup", view: BackupBrowser, needs: "RestoreObjects" },
   requests: { title: "Requests", icon: "search", view: Trace, needs: "TraceRequests" },
   logs: { title: "Logs", icon: "file", view: Logs, needs: "TraceRequests" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
-  configuration: { title: "Settings", icon: "settings", view: Configuration, isRootOnly: true },
+  configuration: { title: "Settings", icon: "settings", view: Configuration, needs: "ManageSettings" },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 
@@ -87,10 +89,10 @@ function Frame({ session, onSignOut }) {
     ...(hasPermission(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
     ...(!session.role && !session.dn && !session.issuer && { keys: "ListAccessKeys" }),
   });
-  const mayOpen = ({ needs, isRootOnly }) => (isRootOnly ? session.root : !needs || hasPermission(session, needs));
+  const mayOpen = ({ needs }) => !needs || hasPermission(session, needs);
   const menuPages = Object.entries(PAGES).filter(([name, one]) => one.icon && isPageAllowed(name) && mayOpen(one));
   const View = page && mayOpen(page) ? page.view : PageNotFound;
-  const isCurrent = (name) => name === (current === "backup" ? "overview" : current) || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
+  const isCurrent = (name) => name === (current === "backup" ? "backups" : current) || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`
     <div class="frame">
       <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to content</a>

@@ -35,17 +35,14 @@ from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_on
 from api.protocols.iam.ldap.directory import Directory
 from api.protocols.iam.sts.web_identity import fetch, fetch_discovery_document
 from api.runtime.server.kept_ports import keep_ports_open
-from api.steward.host_sync.items import SETTING_PREFIX, encode_contents, write_shared_items
-from api.steward.host_sync.registration import read_sync_state
-from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
+from api.steward.host_sync.items import SETTING_PREFIX, encode_contents
+from api.steward.host_sync.publishing import publish_items, update_host_files
 from cluster.config import Config
-from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.errors import UNDECODABLE, Refused, TrilithError, suppress_refused
 from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
 from cluster.limits import KIB
 from cluster.local.sections import lock_file_for_change
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.supervisor import wait_until_host_files_saved
-from cluster.node_keys.host_keys import reload_config
 
 CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
 """The response header that informs `mc` that a change needs no restart."""
@@ -102,11 +99,8 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
     """
     meta, run = admin.parts.iam.meta, trio.to_thread.run_sync
     try:
-        config = await run(reload_config, admin.parts.config)
-        with lock_file_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
-            if synced := await read_sync_state(config, meta):
-                await run(apply_shared_items, config, synced.files, await run(own_decryption_key, config))
-                config = await run(reload_config, config)
+        with lock_file_for_change(Path(admin.parts.config.base, f"{MINIO_CONFIG_FILE}.lock")):
+            config, synced = await update_host_files(admin.parts.config, meta)
             before = await run(read_stored_variables, config)
             yield (after := dict(before))
             content = msgspec.json.encode(after := {name: value for name, value in after.items() if value})
@@ -127,14 +121,7 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
             items[MINIO_CONFIG] = encode_contents([content])
             if values:
                 keep_ports_open()  # this process may load the new settings before it receives the restart signal
-            if synced:
-                recipient = await run(own_decryption_key, config)
-                files = await share_items(config, meta, recipient, items, synced.files.versions)
-                if problem := (await run(apply_shared_items, config, files, recipient)).problem:
-                    raise Unavailable("NotStored", problem)
-            else:
-                await run(write_shared_items, config, items)
-            await run(wait_until_host_files_saved, Path(config.base))
+            await publish_items(config, meta, synced, items)
     except OSError as error:
         raise Refused("BadConfig", str(error)) from error
     if values:

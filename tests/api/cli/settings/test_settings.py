@@ -81,3 +81,9 @@ def test_a_value_of_several_lines_is_replaced_and_the_comments_stay(file):
     assert run(file, "set", "s3.domains=b.example").exit_code == 0
     assert (load(file).s3.domains, load(file).s3.sigv2) == (("b.example",), False)
     assert file.read_text().endswith(COMMENTED.replace('["a.example"]', '[\n  "b.example",\n]'))
+
+
+def test_the_common_settings_are_listed_with_their_meanings(file):
+    lines = run(file, "list", "--explain").stdout.splitlines()
+    assert lines[lines.index("compress = false") - 1] == "# Compression: turns on compression for new buckets"
+    assert not any(line.startswith("limits.frame_bytes_max") for line in lines)

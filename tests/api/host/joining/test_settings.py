@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from api.host.joining.settings import APPLIED_FILE, apply_settings
+from api.host.joining.settings import apply_settings
 from cluster.config import FILE_NAME, Config, MemberConfig, MetricsConfig, dump, load
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.local.sections import edit_config
 
 MEMBER = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
@@ -43,7 +44,7 @@ def test_https_stays_on_unless_the_file_names_its_keys(tmp_path):
 def test_only_a_changed_file_needs_free_space_on_the_drive(tmp_path):
     (tmp_path / FILE_NAME).write_text(dump(OWN))
     before = applied(tmp_path, "copies = 2")
-    for name in (FILE_NAME, APPLIED_FILE):
+    for name in (FILE_NAME, APPLIED_SETTINGS_FILE):
         (tmp_path / f"{name}.new").symlink_to("/dev/full")
     assert applied(tmp_path, "copies = 2") == before
     with pytest.raises(Unavailable, match=r"shared.toml cannot be stored .* No space") as raised:

@@ -40,7 +40,7 @@ function NewTarget({ onAdded, onClose }) {
     <${FormDialog} title="New target" action="Add the target" onSubmit=${add} onClose=${onClose}>
       <label>Name<input name="name" required maxlength="64" spellcheck="false" autocapitalize="off" /></label>
       <label>URL<input name="url" required placeholder="https://example.com/hook, or kafka://host/topic" spellcheck="false" autocapitalize="off" /></label>
-      <p class="muted">To replicate to another store, enter s3+https://host/bucket, with its access key as the user and its secret key as the password.</p>
+      <p class="muted">To replicate or back up to another store, enter s3+https://host/bucket, with its access key as the user and its secret key as the password.</p>
       <label>User<input name="user" placeholder="Optional" autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
       <label>Password or token<input name="secret" type="password" placeholder="Optional" autocomplete="new-password" /></label>
       <label><input type="checkbox" name="format" value="minio" /> Send events in MinIO's format</label>
@@ -119,7 +119,7 @@ export function Targets() {
       <header class="title"><h1>Targets</h1><button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New target</button></header>
       <${WhenLoaded} loaded=${targets}>${(found) => (found.length
         ? found.map((target) => html`<${Target} key=${target.name} target=${target} onChange=${targets.reload} />`)
-        : html`<${Empty} icon="send" title="No targets"><p>A target is a webhook or a broker for the events of buckets, or another store for their replicas.</p><//>`)}<//>
+        : html`<${Empty} icon="send" title="No targets"><p>A target is a webhook or a broker for the events of buckets, or another S3 store for replication and backups.</p><//>`)}<//>
       ${isAdding && html`<${NewTarget} onAdded=${added} onClose=${() => setAdding(false)} />`}
       ${secret && !isAdding && html`
         <${Dialog} title="The webhook's secret" onClose=${() => setSecret("")}>

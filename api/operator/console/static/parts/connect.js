@@ -38,7 +38,7 @@ export function Connect() {
     <${WhenLoaded} loaded=${found}>${(endpoint) => html`
       <div class="connect">
         <${CopyField} label="Endpoint" text=${endpoint.url} />
-        ${isUnreachable && html`<p class="muted">This browser cannot reach the object port at this address. Use the address at which your container or proxy publishes the object port. An administrator can set that address as s3.public_url.</p>`}
+        ${isUnreachable && html`<p class="muted">This browser cannot reach the object port at this address. Use the address at which your container or proxy publishes the object port. With the root key, you can enter that address as the Public URL on the Settings page.</p>`}
         <div class="tabs" role="group" aria-label="Client">
           ${Object.keys(CLIENTS).map((name) => html`<button aria-pressed=${name === client ? "true" : "false"} onClick=${() => setClient(name)}>${name}</button>`)}
         </div>

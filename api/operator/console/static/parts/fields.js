@@ -105,6 +105,9 @@ export function FileButton({ className, multiple, folder, onFiles, children }) {
 // Renders a message from the server as a sentence, with the text between backticks formatted as code.
 export const ServerMessage = ({ text }) => html`<span>${toSentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>`;
 
+// A box with an error message, or with a warning if `kind` is "warn".
+export const Problem = ({ text, kind = "" }) => html`<p class="problem ${kind}" role=${kind ? "status" : "alert"}><${Icon} name="alert" /> <${ServerMessage} text=${text} /></p>`;
+
 export const Badge = ({ kind = "", title, children }) => html`<span class="badge ${kind}" title=${title}>${children}</span>`;
 
 export const Section = ({ title, children }) => html`<section class="card"><h2>${title}</h2>${children}</section>`;

@@ -18,6 +18,8 @@ export const formatCount = (number) => number.toLocaleString("en");
 
 export const plural = (number, one, many = `${one}s`) => `${formatCount(number)} ${number === 1 ? one : many}`;
 
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 // Capitalizes a message from the server and ends it with a period. A leading name such as chunk-1 keeps its case.
 export const toSentence = (text) => text.replace(/^[a-z](?=[a-z]*([ :,]|$))/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
 

@@ -1,44 +1,165 @@
-// Shows the last successful backup at each destination, and suggests a command if there is no full backup.
+// The table of backups on the overview, and the Backups page, which starts and schedules backups and lists their runs.
 
-import { html } from "../../vendor/preact.js";
-import { hasPermission } from "../../parts/api.js";
-import { Badge, CopyButton } from "../../parts/fields.js";
-import { duration } from "../../parts/format.js";
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { callApi, hasPermission, postLongRunning } from "../../parts/api.js";
+import { Badge, Empty, Problem, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { duration, formatSize, fullTime, plural, relativeTime, toSentence } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { notify, notifyError } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
+import { ADD_PATH, NewBackup, SCHEDULES_PATH, ScheduleDialog, describeInterval } from "./backup_forms.js";
 
-const COMMAND = "trilith backup add FOLDER --full --every 1d";
+const POLL_MS = 3000;
 
 function contentBadge({ full, outdated, lost_chunks: lost }) {
   if (full) return lost ? ["warn", "incomplete"] : ["good", "full"];
   return ["warn", outdated ? "outdated metadata" : "metadata only"];
 }
 
-function Destination({ backup, paused, session }) {
-  const { destination, age_s: age, every_s: every, progress, error } = backup;
+function LastGood({ backup, paused }) {
   const [kind, content] = contentBadge(backup);
-  const isBrowsable = backup.full && !destination.includes("://") && hasPermission(session, "RestoreObjects");
-  return html`
-    <tr>
-      <th scope="row" class="break">${isBrowsable ? html`<a href=${routeUrl(["backup"], { destination })} title="Browse this backup and restore objects">${destination}</a>` : destination}</th>
-      <td data-name="Last good backup"><span>${age === null ? (backup.dated_ahead ? "of unknown age" : paused ? "none since the restore" : "none yet") : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
-      <td data-name="Schedule">${every ? `every ${duration(every)}${paused ? ", paused" : ""}` : "none"}</td>
-      <td data-name="Latest run" class="break">${progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`}</td>
-    </tr>
-  `;
+  if (backup.age_s === null) return html`<span>${backup.dated_ahead ? "of unknown age" : paused ? "none since the restore" : "none yet"}</span>`;
+  return html`<span>${duration(backup.age_s)} old <${Badge} kind=${kind}>${content}<//></span>`;
 }
 
-export const Backups = ({ status: { backups, paused }, session }) => backups && html`
+const LatestRun = ({ backup: { age_s: age, progress, error } }) =>
+  (progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`);
+
+const describeSchedule = (every, paused) => (every ? `${describeInterval(every)}${paused ? ", paused" : ""}` : "none");
+
+// The server can open a folder or a target. A URL needs credentials that only the command had.
+const canOpen = ({ full, destination }) => full && !destination.includes("://");
+
+export const BackupSummary = ({ status: { backups, paused }, session }) => backups && html`
   <h2 class="heading">Backups</h2>
   <div class="card">
     ${backups.length > 0 && html`
       <table class="stacked">
         <thead><tr><th scope="col">Destination</th><th scope="col">Last good backup</th><th scope="col">Schedule</th><th scope="col">Latest run</th></tr></thead>
-        <tbody>${backups.map((backup) => html`<${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} />`)}</tbody>
+        <tbody>${backups.map((backup) => html`
+          <tr key=${backup.destination}>
+            <th scope="row" class="break"><a href=${routeUrl(["backups"])}>${backup.destination}</a></th>
+            <td data-name="Last good backup"><${LastGood} backup=${backup} paused=${paused} /></td>
+            <td data-name="Schedule">${describeSchedule(backup.every_s, paused)}</td>
+            <td data-name="Latest run" class="break"><${LatestRun} backup=${backup} /></td>
+          </tr>
+        `)}</tbody>
       </table>
     `}
     ${!backups.some((one) => one.full || one.every_s || one.progress !== null) && html`
-      <p><${Badge} kind="warn">No full backup<//> To create one every day, run this command on a host of the cluster:</p>
-      <div class="snippet"><pre class="code" tabindex="0">${COMMAND}</pre><${CopyButton} quiet text=${COMMAND} /></div>
+      <div class="inline">
+        <span><${Badge} kind="warn">No full backup<//> Only a backup protects your data against the loss of the whole cluster.</span>
+        ${hasPermission(session, "ManageBackups") && html`<a href=${routeUrl(["backups"])}>Set up a backup</a>`}
+      </div>
     `}
   </div>
 `;
+
+// Lists the runs at a destination. It reads the destination again whenever `version` changes.
+function Runs({ destination, version, mayRestore }) {
+  const loaded = useLoaded((signal) => postLongRunning("/operator/backups/runs", { destination }, signal), [destination, version]);
+  return html`
+    <${WhenLoaded} loaded=${loaded}>${({ runs, unreadable }) => html`
+      ${loaded.error && html`<${Problem} text=${loaded.error.message} />`}
+      ${unreadable.length > 0 && html`<${Problem} text=${`These runs cannot be read: ${unreadable.join(", ")}`} />`}
+      <table class="stacked">
+        <thead><tr><th scope="col">Run</th><th scope="col">State</th><th scope="col">Content</th><th scope="col">Sent</th><td /></tr></thead>
+        <tbody>${[...runs].reverse().map((run) => html`
+          <tr key=${run.name}>
+            <th scope="row">${fullTime(run.time)}</th>
+            <td data-name="State"><${Badge} kind=${run.whole ? "good" : "warn"}>${run.whole ? "complete" : "incomplete"}<//></td>
+            <td data-name="Content">${formatSize(run.content_bytes)}</td>
+            <td data-name="Sent">${formatSize(run.sent_bytes)}</td>
+            <td class="buttons">${mayRestore && html`<a href=${routeUrl(["backup"], { destination, run: run.name })}>Browse and restore</a>`}</td>
+          </tr>
+        `)}</tbody>
+      </table>
+    `}<//>
+  `;
+}
+
+// Shows the result of the latest backup that was started in the console of this host.
+const LatestResult = ({ latest: { outcome, error, began_ms: began } }) => html`
+  ${error && html`<${Problem} text=${`${toSentence(error)} This run was started ${relativeTime(began)}`} />`}
+  ${outcome?.problems.map((text) => html`<${Problem} text=${text} />`)}
+  ${outcome?.notes.map((text) => html`<${Problem} kind="warn" text=${text} />`)}
+`;
+
+function Destination({ backup, schedule, latest, paused, session, onChange }) {
+  const [isScheduling, setScheduling] = useState(false);
+  const [isStarting, setStarting] = useState(false);
+  const [areRunsShown, setRunsShown] = useState(false);
+  const { destination } = backup;
+  const [mayManage, mayRestore] = ["ManageBackups", "RestoreObjects"].map((action) => canOpen(backup) && hasPermission(session, action));
+  const maySchedule = mayManage || (schedule && hasPermission(session, "ManageBackups"));
+  const isRunning = backup.progress !== null || Boolean(latest?.running);
+  async function start() {
+    setStarting(true);
+    await postLongRunning(ADD_PATH, { destination, keep: schedule?.keep ?? 0 }).then(() => notify("The backup has started."), notifyError);
+    setStarting(false);
+    onChange();
+  }
+  return html`
+    <section class="card backup" aria-label=${destination}>
+      <header>
+        <h2 class="break">${destination}</h2>
+        <div class="actions">
+          ${mayRestore && html`<a role="button" class="secondary" href=${routeUrl(["backup"], { destination })}>Restore objects</a>`}
+          ${maySchedule && html`<button class="secondary" onClick=${() => setScheduling(true)}>Change the schedule</button>`}
+          ${latest?.running && html`<button class="secondary" onClick=${() => callApi("DELETE", ADD_PATH).then(onChange, notifyError)}>Stop the backup</button>`}
+          ${mayManage && !isRunning && html`<button class="secondary" aria-busy=${isStarting ? "true" : "false"} disabled=${isStarting} onClick=${start}>Back up now</button>`}
+        </div>
+      </header>
+      <dl class="facts">
+        <div><dt>Last good backup</dt><dd><${LastGood} backup=${backup} paused=${paused} /></dd></div>
+        <div><dt>Schedule</dt><dd>${describeSchedule(backup.every_s, paused)}${schedule && `, keeping ${schedule.keep ? `the newest ${plural(schedule.keep, "run")}` : "all runs"}`}</dd></div>
+        ${schedule && !paused && !isRunning && html`<div><dt>Next run</dt><dd>${fullTime(schedule.next)}</dd></div>`}
+        <div><dt>Latest run</dt><dd>${isRunning && backup.progress === null ? html`<progress aria-label="Backup" />` : html`<${LatestRun} backup=${backup} />`}</dd></div>
+      </dl>
+      ${latest && html`<${LatestResult} latest=${latest} />`}
+      ${mayManage && html`
+        <details onToggle=${(event) => setRunsShown(event.target.open)}>
+          <summary>Runs</summary>
+          ${areRunsShown && html`<${Runs} destination=${destination} version=${`${schedule?.last_good} ${latest?.outcome?.run}`} mayRestore=${mayRestore} />`}
+        </details>
+      `}
+      ${isScheduling && html`<${ScheduleDialog} destination=${destination} schedule=${schedule} onChange=${onChange} onClose=${() => setScheduling(false)} />`}
+    </section>
+  `;
+}
+
+export function Backups({ status, session }) {
+  const [isAdding, setAdding] = useState(false);
+  const mayManage = hasPermission(session, "ManageBackups");
+  const loaded = useLoaded(async (signal) => {
+    const [{ schedules }, latest] = await Promise.all([SCHEDULES_PATH, mayManage && ADD_PATH].map((path) => path && callApi("GET", path, undefined, { signal })));
+    return { schedules, latest: latest?.request ? latest : null };
+  }, [], POLL_MS);
+  const { schedules = [], latest } = loaded.data ?? {};
+  useEffect(status.reload, [JSON.stringify(loaded.data)]); // the status is polled less often
+  const reload = () => { loaded.reload(); status.reload(); };
+  return html`
+    <main>
+      <header class="title"><h1>Backups</h1>
+        ${mayManage && status.data?.backups && html`<button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New backup</button>`}</header>
+      <${WhenLoaded} loaded=${status}>${({ backups, paused, role }) => {
+        if (!backups) return html`<${Empty} icon="restore" title=${role === "standby" ? "A standby makes no backups" : "The state of the backups is currently unknown"} />`;
+        const isListed = (one) => one.destination === latest?.request.destination;
+        return html`
+          ${status.error && html`<${Problem} text=${`This page may be out of date. ${status.error.message}`} />`}
+          ${latest?.running && !backups.some(isListed) && html`<p class="card" aria-busy="true">Starting the backup to ${latest.request.destination}</p>`}
+          ${backups.map((backup) => html`
+            <${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} onChange=${reload}
+              schedule=${schedules.find((one) => one.destination === backup.destination)} latest=${isListed(backup) ? latest : null} />
+          `)}
+          ${backups.length === 0 && html`
+            <${Empty} icon="restore" title="No backups yet">
+              <p>A backup saves all objects, users and settings to another drive or to another S3 store. Each later run sends only the new data.</p>
+            <//>
+          `}
+        `;
+      }}<//>
+      ${isAdding && html`<${NewBackup} session=${session} onChange=${reload} onClose=${() => setAdding(false)} />`}
+    </main>
+  `;
+}

@@ -12,9 +12,10 @@ import { SchemeFields, schemeOf } from "../../parts/scheme.js";
 
 const NAMES = ["STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE", "REDUCED_REDUNDANCY", "EXPRESS_ONEZONE"];
 
-function describeFaultTolerance({ survives_disks: disks, survives_zone: zone, shares_drives: shares, may_need_recovery: recovery }) {
-  const caveat = shares ? ", but disks share drives" : recovery ? ", but the metadata may need recovery" : "";
-  return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}${caveat}` : "nothing";
+// Returns the redundancy scheme of new buckets in words, and the space that is usable with it.
+export function defaultScheme({ coded, codings = [], copies, usable_bytes: usable }) {
+  const coding = codings.find(({ k, m }) => `${k}+${m}` === coded);
+  return coding ? { scheme: `erasure coding ${coded}`, usable: coding.usable_bytes } : { scheme: plural(copies, "copy", "copies"), usable };
 }
 
 // Checkboxes for the disks that a class can use: the disks of STANDARD, and the current disks of the class `own`.
@@ -33,7 +34,8 @@ function DiskFields({ status: { classes, chunkds }, own }) {
 
 export function Classes({ status, mayChange, onChange }) {
   const [{ kind, one: chosen }, setDialog] = useState({});
-  const { classes } = status;
+  const { scheme, usable } = defaultScheme(status);
+  const classes = status.classes.map((one, index) => (index ? one : { ...one, scheme, usable_bytes: usable }));
   const close = () => setDialog({});
   const unused = NAMES.filter((name) => !classes.some((one) => one.name === name));
   async function send(method, name, body, notice) {
@@ -55,9 +57,9 @@ export function Classes({ status, mayChange, onChange }) {
             <th scope="row"><span>${one.name}</span><small class="nowrap">${one.archive && "archive, "}${one.coded ? `EC ${one.scheme}` : one.scheme}</small></th>
             <td data-name="Disks">${one.shares_disks ? "shared with STANDARD" : html`<span>${one.disks.map((name, at) => html`${at > 0 && ", "}<span class="nowrap">${name}</span>`)}</span>`}</td>
             <td data-name="Content"><span class="nowrap">${formatSize(one.content_bytes)}<small> in ${plural(one.objects, "version")}</small></span></td>
-            <td data-name="Used" class="nowrap">${formatSize(one.used_bytes)}</td>
+            <td data-name="Used" class="nowrap"><span>${formatSize(one.used_bytes)}${!one.shares_disks && html`<small>by all files</small>`}</span></td>
             <td data-name="Usable" class="nowrap">${one.usable_bytes === null ? "–" : formatSize(one.usable_bytes)}</td>
-            <td data-name="Survives losing">${describeFaultTolerance(one)} ${one.shortage && html`<${Badge} kind="bad" title=${one.shortage}>too few disks<//>`}</td>
+            <td data-name="Survives losing"><span>${one.tolerance?.losses ?? "unknown"} ${one.shortage && html`<${Badge} kind="bad" title=${one.shortage}>too few disks<//>`}<small>${one.tolerance?.detail}</small></span></td>
             <td class="buttons">${mayChange && index > 0 && html`
               <button class="quiet" aria-label=${`Change the disks of ${one.name}`} title="Change its disks" onClick=${() => setDialog({ kind: "change", one })}><${Icon} name="edit" /></button>
               <button class="quiet" aria-label=${`Remove ${one.name}`} title="Remove" onClick=${() => setDialog({ kind: "remove", one })}><${Icon} name="trash" /></button>

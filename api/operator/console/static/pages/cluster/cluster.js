@@ -2,8 +2,8 @@
 
 import { html } from "../../vendor/preact.js";
 import { hasPermission } from "../../parts/api.js";
-import { Badge, WhenLoaded } from "../../parts/fields.js";
-import { duration, formatCount, formatSize, plural, relativeTime, toSentence } from "../../parts/format.js";
+import { Badge, ServerMessage, WhenLoaded } from "../../parts/fields.js";
+import { duration, formatCount, formatSize, plural, relativeTime } from "../../parts/format.js";
 import { Check } from "./check.js";
 import { Classes } from "./classes.js";
 import { Disks } from "./disks.js";
@@ -17,7 +17,7 @@ const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: u
     ${usable !== null && html`<p>About ${formatSize(usable)} usable for new objects with ${copies === 1 ? "1 copy" : `${copies} copies`}.</p>`}
     ${codings.map(({ k, m, usable_bytes: bytes }) => bytes !== null && html`<p>About ${formatSize(bytes)} usable for new objects with erasure coding ${k}+${m}.</p>`)}
     ${protection && state !== "ok" && html`<p class="muted">Once all nodes are up and all chunks have their replicas:</p>`}
-    ${protection?.summary.map((line) => html`<p>${toSentence(line)}</p>`) ?? html`<p class="muted">The fault tolerance of the cluster is currently unknown.</p>`}
+    ${protection?.summary.map((line) => html`<p><${ServerMessage} text=${line} /></p>`) ?? html`<p class="muted">The fault tolerance of the cluster is currently unknown.</p>`}
   </section>
 `;
 
@@ -26,6 +26,7 @@ const SERVICE_KINDS = { up: "good", down: "bad", unknown: "warn" };
 const Services = ({ services }) => html`
   <section class="card">
     <h2>API processes and stewards</h2>
+    <p class="muted">API processes serve the clients. Stewards do the background work, such as repair and cleanup.</p>
     <table class="stacked">
       <thead><tr>
         <th scope="col">Name</th><th scope="col">State</th><th scope="col">Host</th><th scope="col">Work partitions</th>
@@ -94,6 +95,7 @@ function Mirror({ mirror }) {
 const Members = ({ members }) => html`
   <section class="card">
     <h2>Metadata</h2>
+    <p class="muted">These members store the names of objects, the users and the settings of buckets. More than half of them must be up.</p>
     <table class="stacked">
       <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col" class="number">Rows</th><th scope="col" class="number">Free space</th><th scope="col">Verified</th><th scope="col">Mirror</th></tr></thead>
       <tbody>${members.map((member) => html`

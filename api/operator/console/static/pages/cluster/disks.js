@@ -46,9 +46,10 @@ export function Disks({ disks, mayChange, onChange }) {
           ${["Weight", "Chunks", "Latency"].map((name) => html`<th scope="col" class="number">${name}</th>`)}
           <th scope="col">Verified</th><td />
         </tr></thead>
-        <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} open=${mayChange && open} />`)}</tbody>
+        <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} open=${mayChange && (disks.length > 1 || disk.is_draining) && open} />`)}</tbody>
       </table>
-      ${mayChange && html`<p class="muted">To add or replace a disk, run a command on its host: <code>trilith disk add FOLDER</code> or <code>trilith disk replace NAME</code></p>`}
+      ${mayChange && html`<p class="muted">To add a drive to <code>trilith server</code>, add its folder to that command. In other clusters, run <code>trilith disk add FOLDER</code> on its host.
+        If a drive fails, the overview explains how to replace it.</p>`}
       ${chosen && html`<${DiskChange} ...${chosen} onChange=${onChange} onClose=${() => open()} />`}
     </section>
   `;

@@ -33,7 +33,7 @@ const KINDS = {
   alerts: {
     title: "Alerts",
     query: "&text=%22event%22%3A%22alert_",
-    about: html`The alerts that were sent to the webhook, which you set with <code>trilith settings set alerts.webhook=URL</code>. For current problems, see the Overview page.`,
+    about: html`The alerts that were sent to the webhook, which you set on the Settings page. For current problems, see the Overview page.`,
   },
 };
 

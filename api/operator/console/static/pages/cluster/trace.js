@@ -83,7 +83,7 @@ export function Trace() {
           <thead><tr><th scope="col">Request</th><th scope="col">Status</th><th scope="col">User</th><th scope="col">Client</th><th scope="col" class="number">Duration</th><th scope="col" class="number">Bytes</th><th scope="col">Process</th><th scope="col">Time</th></tr></thead>
           <tbody>${found.requests.map((request) => html`<${Row} key=${request.request_id} request=${request} />`)}</tbody>
         </table></section>
-      ` : !error && html`<${Empty} icon="search" title="No requests yet"><p>While the trace runs, the requests of all hosts appear here.</p><//>`}
+      ` : !error && html`<${Empty} icon="search" title="No requests yet"><p>After you press Start, the requests of all hosts appear here.</p><//>`}
     </main>
   `;
 }

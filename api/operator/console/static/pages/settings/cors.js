@@ -29,7 +29,7 @@ export function CorsRules({ bucket }) {
   return html`
     <${Section} title="Cross-origin access (CORS)">
       <${WhenLoaded} loaded=${found}>${(saved) => html`
-        <div class="inline"><span>${(rules ?? saved).length ? "Scripts on these sites may use the bucket." : "None. Scripts on the sites that you add may use the bucket."} Their requests still need permission.</span>
+        <div class="inline"><span>${(rules ?? saved).length ? "Scripts on these sites may use the bucket." : "No rules, so the cluster's setting for allowed origins applies. Add the sites whose scripts may use the bucket."} Their requests still need permission.</span>
           <button class="secondary" onClick=${add}><${Icon} name="plus" /> Add a site</button></div>
         <form onSubmit=${save}>
           ${(rules ?? saved).map((rule, index) => html`
