@@ -1,7 +1,7 @@
 # Runs a cluster of three containers: openssl rand -hex 32 > secret && docker compose up
 x-host: &host
   image: trilith
-  build: .
+  pull_policy: never
   command: [autojoin, --s3-listen, 0.0.0.0, --insecure-listen]
   environment:
     TRILITH_HOSTS: trilith-1,trilith-2,trilith-3
@@ -20,6 +20,7 @@ x-host: &host
 services:
   trilith-1:
     <<: *host
+    build: . # only one service builds the image, because parallel builds of one tag can fail
     hostname: trilith-1
     ports: ["127.0.0.1:9000:9000"]
     volumes: [data-1:/data]

@@ -183,3 +183,15 @@ def test_the_second_host_is_needed_and_two_empty_hosts_wait_for_a_recovery(engin
         if not disk["host"]:
             hosts.container(3).retry("trilith", "disk", "remove", disk["name"])
     hosts.check_whole()
+
+
+def test_the_first_start_builds_the_image_once_for_all_services(engine, folder):
+    (folder / "secret").touch()
+    (folder / "Dockerfile").write_text(f"FROM {engine.base().name}\nLABEL built-by=compose\n")
+    project = engine.compose(
+        ROOT / "compose.yaml", folder, f"localhost/trilith-test:{folder.name}", DOCKER_BUILDKIT="0"
+    )
+    services = json.loads(project("config", "--format=json"))["services"]
+    assert [name for name, service in services.items() if "build" in service] == ["trilith-1"]
+    project("up", "--no-start")
+    assert [project.container(name).inspect()["Config"]["Labels"]["built-by"] for name in services] == ["compose"] * 3
