@@ -1,8 +1,8 @@
 # Runs a cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
 # Dockerfile is a copy of Containerfile, because Docker looks only for that name by default.
 # The base image is the newest Python for which lmdb has a wheel. Python 3.13 works too, but serves small requests
-# more slowly.
-ARG BASE=docker.io/library/python:3.14-slim
+# more slowly. The Debian package of a release is built for the Debian release of this image.
+ARG BASE=docker.io/library/python:3.14-slim-trixie
 
 # The libraries have their own layer, which is rebuilt only if the list of dependencies changes.
 FROM ${BASE} AS requirements
@@ -20,7 +20,7 @@ RUN /opt/trilith/bin/pip install --no-cache-dir --constraint /constraints.txt --
 
 FROM libraries AS build
 COPY . /source
-RUN cd /source && /opt/build/bin/hatchling build --target wheel \
+RUN cd /source && TRILITH_NATIVE_MODULE=required /opt/build/bin/hatchling build --target wheel \
  && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl \
  && install cluster/image/* /installed/opt/trilith/bin
 

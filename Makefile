@@ -39,7 +39,7 @@ help:
 	@echo 'make deb        build a Debian package in dist'
 	@echo 'make site       build the manual as a website, in build/site'
 	@echo 'make pictures   regenerate the screenshots of the console in docs/images'
-	@echo 'make release    build the wheel, source archive, Debian package, images, chart and site of this commit, in dist/release'
+	@echo 'make release    build the wheels, source archive, Debian package, images, chart and site of this commit, in dist/release'
 	@echo 'make setup      create the development environment in $(VENV)'
 
 setup: $(TOOLS)

@@ -1,6 +1,10 @@
 """Compiles the native module for MD5 (`api.core.data.md5_lanes`) when Trilith is installed or a wheel is built.
 
-The module is optional. Without a C compiler or Python's headers, the build prints a warning and omits the module.
+The variable TRILITH_NATIVE_MODULE chooses what the build does:
+
+* `optional` (the default): without a C compiler or Python's headers, it prints a warning and omits the module.
+* `required`: it fails in that case. The images, the Debian package and the Linux wheels of a release are built so.
+* `omitted`: it compiles nothing, and the wheel installs on every system.
 """
 
 import os
@@ -24,9 +28,14 @@ class NativeModuleHook(BuildHookInterface):  # type: ignore[type-arg]
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix=".build-", dir=self.root if version == "editable" else None)
         compiled = Path(self._folder.name, MODULE.name)
-        if sys.platform != "linux":  # other systems run only the command
+        mode = os.environ.get("TRILITH_NATIVE_MODULE") or "optional"
+        if mode not in ("optional", "required", "omitted"):
+            self.app.abort(f"TRILITH_NATIVE_MODULE is {mode!r}, but must be optional, required or omitted")
+        if mode == "omitted" or (mode == "optional" and sys.platform != "linux"):  # other systems run only the command
             return
         if reason := _compile(Path(self.root, SOURCE), compiled):
+            if mode == "required":
+                self.app.abort(f"this build needs the native module, but {SOURCE} did not compile: {reason}")
             self.app.display_warning(
                 f"Trilith will compute MD5 with hashlib, because {SOURCE} did not compile: {reason}"
             )

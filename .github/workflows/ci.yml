@@ -11,6 +11,10 @@ permissions:
 
 jobs:
   gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.13", "3.14"] # the versions of the Debian package and of the images
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
@@ -20,9 +24,23 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: ${{ matrix.python }}
       # The tests need root to create the network namespaces that simulate hosts.
-      - run: sudo env "PATH=$PATH" .ci/run
+      - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" .ci/run
+
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: sudo .ci/packages quick
+      - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" TRILITH_NATIVE_MODULE=required make test-quick
 
   # Tests the `trilith` command on macOS and Windows, which cannot run a cluster. The `gate` job runs the parts of the
   # scenario that need a cluster, with the Linux-only calls hidden from the command.

@@ -6,10 +6,10 @@ once, into `.clients/deploy`, which several checkouts may share.
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
-import tomllib
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -18,11 +18,14 @@ from tests.clients import environments
 ROOT = Path(__file__).parents[2]
 CACHE = environments.ROOT / "deploy"
 
+PYTHON = "3.13"
+"""The version of Debian's own Python."""
+
 _FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
 
 _INSTALLED = "python3,python3-venv,ca-certificates,netbase"
-_AVAILABLE = "gcc libc6-dev libldap-dev libsasl2-dev curl systemd systemd-sysv dbus sudo libpython3.13-dev"
-_BUILD_TOOLS = ("hatchling", "setuptools", "wheel", "poetry-core")
+_AVAILABLE = "gcc libc6-dev libldap-dev libsasl2-dev curl systemd systemd-sysv dbus sudo libpython3-dev"
+_BUILD_TOOLS = ("setuptools", "wheel", "poetry-core")
 
 _BOOTSTRAP = f"""
 debootstrap --variant=minbase --include={_INSTALLED} trixie tree
@@ -31,7 +34,6 @@ chroot tree sh -ec 'export TMPDIR=/tmp; apt-get clean; apt-get update
 mkdir debs tree/mnt/debs tree/mnt/wheels
 mv tree/var/cache/apt/archives/*.deb debs
 (cd debs; dpkg-scanpackages . > Packages)
-dpkg-deb --fsys-tarfile debs/libpython3.13-dev_*.deb | tar -x -C tree ./usr/include  # Python's image has the headers
 rm -rf tree/var/lib/apt/lists/* tree/var/cache/apt/*.bin
 echo 'deb [trusted=yes] file:/mnt/debs ./' > tree/etc/apt/sources.list
 printf '[global]\\nno-index = true\\nfind-links = /mnt/wheels\\n' > tree/etc/pip.conf
@@ -52,16 +54,27 @@ def tree() -> Path:
 
 def sources(checkout: Path = ROOT) -> dict[str, Path]:
     """The folders with Debian's packages and with the libraries of a checkout, by their mount points in the tree."""
-    project = tomllib.loads((checkout / "pyproject.toml").read_text())["project"]
-    extras = [one for name, listed in project["optional-dependencies"].items() if name != "dev" for one in listed]
-    wanted, constraints = [*project["dependencies"], *extras, *_BUILD_TOOLS], checkout / "constraints.txt"
-    stamp = CACHE / "wheels" / f".complete-{digest(*wanted, constraints.read_text())}"
+    wheels, constraints = CACHE / "wheels", checkout / "constraints.txt"
     with locked("wheels"), online():
-        if not stamp.exists():
-            pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", stamp.parent]
-            subprocess.run([*pip, "--constraint", constraints, *wanted], check=True)
-            stamp.touch()
-    return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": stamp.parent}
+        for version in (PYTHON, python_of_image(checkout)):
+            if not (stamp := wheels / f".complete-{digest(version, _BUILD_TOOLS, constraints.read_text())}").exists():
+                pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels, "--no-deps"]
+                subprocess.run([*pip, "--python-version", version, "-r", constraints, *_BUILD_TOOLS], check=True)
+                stamp.touch()
+    return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": wheels}
+
+
+def python_of_image(checkout: Path = ROOT) -> str:
+    """The version of Python in the base image of a checkout's Containerfile."""
+    return re.findall(r"ARG BASE=.*python:(3\.\d+)", (checkout / "Containerfile").read_text())[0]
+
+
+def install_python(folder: Path, version: str, *options: str) -> None:
+    """Install conda-forge's Python into a new folder. The options are those of `micromamba create`."""
+    create = [environments.program("micromamba"), "create", "--yes", "--quiet", "--prefix", folder, *options]
+    with online():
+        channel = ["--override-channels", "--channel=conda-forge"]
+        subprocess.run([*create, *channel, f"python={version}"], check=True, stdout=sys.stderr)
 
 
 def digest(*values: object) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.deploy import debian
 from tests.deploy.engine import Base
+from tests.folders import DISK, short_folder
 
 _IMAGES = debian.CACHE / "images"
 _LIMITS = ["nofile=4096:4096", "nproc=4096:4096"]  # Podman's defaults may exceed the hard limits
@@ -30,13 +31,21 @@ def isolated(folder: Path):
 
 
 def base(checkout: Path = debian.ROOT) -> Base:
-    """The Debian tree as an image, with the packages that a checkout needs."""
-    name = f"localhost/{debian.tree().parent.name}"
+    """The Debian tree as an image, with the packages that a checkout needs.
+
+    As in Python's official image, `python3` is not Debian's Python, but has the version that the Containerfile names.
+    """
+    version = debian.python_of_image(checkout)
+    name = f"localhost/{debian.tree().parent.name}:{version}"
 
     def import_tree() -> None:
-        if subprocess.call([*_builder(), "image", "exists", name]):
-            with subprocess.Popen(["tar", "-cC", debian.tree(), "."], stdout=subprocess.PIPE) as tar:
-                path = "--change=ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+        with short_folder(DISK) as added:
+            debian.install_python(added / "opt/python", version, "--relocate-prefix=/opt/python")
+            for linker in added.glob("**/*compiler_compat/ld"):  # it does not search Debian's folders
+                linker.unlink()
+            line = ["tar", "-cC", debian.tree(), ".", "-C", added, "./opt/python"]
+            with subprocess.Popen(line, stdout=subprocess.PIPE) as tar:
+                path = "--change=ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
                 subprocess.run([*_builder(), "import", path, "-", name], stdin=tar.stdout, check=True)
 
     _once(debian.digest(name), import_tree)

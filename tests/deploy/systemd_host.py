@@ -20,7 +20,7 @@ _ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LANG=C.UT
 _INSTALL = "apt-get update; apt-get install --yes --no-install-recommends"
 _BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo"
 _BUILD = f"""
-    {_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev; python3 -m venv /opt/build
+    {_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev libpython3-dev; python3 -m venv /opt/build
     bash /mnt/source/.ci/deb/build /opt/build/bin/python /mnt/dist
     /opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/source
 """

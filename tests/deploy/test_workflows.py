@@ -3,15 +3,21 @@
 import yaml
 
 from tests.clients.environments import program
-from tests.deploy.debian import ROOT
+from tests.deploy.debian import PYTHON, ROOT, python_of_image
 from tests.deploy.engine import call
 
 WORKFLOWS = ROOT / ".github/workflows"
 
 
 def test_actionlint_and_shellcheck_pass():
-    call(program("shellcheck"), ROOT / ".ci/release")
+    call(program("shellcheck"), *(ROOT / ".ci" / name for name in ("release", "wheel", "deb/build")))
     call(program("actionlint"), *WORKFLOWS.iterdir())
+
+
+def test_the_python_versions_that_a_release_ships_are_tested():
+    job = yaml.safe_load((WORKFLOWS / "ci.yml").read_text())["jobs"]["gate"]
+    assert {*job["strategy"]["matrix"]["python"]} == {PYTHON, python_of_image()}
+    assert f"image: python:{python_of_image()}-" in (WORKFLOWS / "nightly.yml").read_text()
 
 
 def test_all_checks_and_a_soak_run_each_night():

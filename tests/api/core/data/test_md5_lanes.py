@@ -172,6 +172,16 @@ def test_a_wheel_is_built_with_or_without_a_compiler(tmp_path, compiler, tag):
 
 
 @pytest.mark.exhaustive
+@pytest.mark.parametrize(("mode", "message"), [("required", "needs the native module"), ("yes", "must be optional")])
+def test_a_build_that_requires_the_module_fails_without_a_compiler(tmp_path, mode, message):
+    command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path]
+    environ = {**os.environ, "CC": "no-such-compiler", "TRILITH_NATIVE_MODULE": mode}
+    built = subprocess.run(command, cwd=ROOT, check=False, env=environ, capture_output=True, text=True)
+    assert (built.returncode, [*tmp_path.iterdir()]) == (1, [])
+    assert message in built.stderr
+
+
+@pytest.mark.exhaustive
 def test_the_c_code_passes_the_address_and_undefined_behavior_sanitizers(tmp_path):
     compiled = tmp_path / "_md5_lanes.abi3.so"
     options = ["-O2", "-g", "-Wall", "-Werror", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
