@@ -395,7 +395,8 @@ def transfers(seed: int | None, file: Path | None, minutes: float, pauses: float
 @click.option(
     "--states", type=int, help="Check only about this many crash states, spread over the recording (default: all)."
 )
-def crash_states(operations: int, subsets: int, seed: int | None, states: int | None) -> None:
+@click.option("--hard-drive", is_flag=True, help="Record a member that writes as it does on a hard drive.")
+def crash_states(operations: int, subsets: int, seed: int | None, states: int | None, hard_drive: bool) -> None:
     """Check that a member starts correctly from the file states that a crash could leave.
 
     Records a member's system calls, and simulates a crash after each call: with all unsynced data, with none of it,
@@ -403,7 +404,7 @@ def crash_states(operations: int, subsets: int, seed: int | None, states: int | 
     """
     drawn = choose_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-crash-") as name:
-        recording = StraceRecording(Path(name), operations)
+        recording = StraceRecording(Path(name), operations, on_hard_drive=hard_drive)
         recording.record_workload()
         report = check_crash_states(recording, subsets=subsets, seed=drawn, states_max=states, say=print_message)
     print_json(report)

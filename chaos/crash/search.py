@@ -72,9 +72,13 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 class StraceRecording:
-    """An strace recording of a member that runs a workload. It is created in `folder`, which must be empty."""
+    """An strace recording of a member that runs a workload. It is created in `folder`, which must be empty.
 
-    def __init__(self, folder: Path, operations: int) -> None:
+    With `on_hard_drive`, the member commits its database in rare checkpoints.
+    """
+
+    def __init__(self, folder: Path, operations: int, *, on_hard_drive: bool = False) -> None:
+        self._module = "chaos.crash.hard_drive_member" if on_hard_drive else "metaraft"
         self._folder = folder
         self.operations = operations
         self.config: Config
@@ -109,7 +113,7 @@ class StraceRecording:
         tracing = [strace, "-f", "-y", "-xx", "-s", str(trace.STRING_BYTES_MAX), f"--trace={trace.TRACED_CALLS}"]
         tracing.append("--seccomp-bpf")  # makes strace stop the process only for the traced calls
         client = [sys.executable, "-P", "-m", "chaos.crash.workload"]
-        arguments = [str(self.config_file), str(self.operations), str(self.acknowledgements_file)]
+        arguments = [str(self.config_file), str(self.operations), str(self.acknowledgements_file), self._module]
         # The command runs only strace and a module of this package, so its arguments are trusted.
         subprocess.run([*tracing, "-o", str(self.trace_file), *client, *arguments], check=True)  # noqa: S603
 

@@ -1,8 +1,8 @@
 """The workload of a crash recording: starts one member and sends it operations.
 
-Run it as `python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS`. A few clients send the operations
-concurrently. After each acknowledgement, a client writes the operation's number to the file MARKS, and strace records
-that write. At the end, the member is killed.
+Run it as `python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS MODULE`, where MODULE runs the member. A few
+clients send the operations concurrently. After each acknowledgement, a client writes the operation's number to the file
+MARKS, and strace records that write. At the end, the member is killed.
 """
 
 import contextlib
@@ -110,11 +110,11 @@ def request_deadline() -> float:
 
 def main() -> None:
     """Start the member, run the workload with the command line's arguments, and kill the member."""
-    config_file, operations, marks = sys.argv[1:]
+    config_file, operations, marks, module = sys.argv[1:]
     descriptor = os.open(marks, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     config = load(Path(config_file))
     log_only_errors()
-    command = role_command("metaraft", Path(config_file), config.member[0].name)
+    command = role_command(module, Path(config_file), config.member[0].name)
     # preexec_fn only calls prctl, and the command is trusted.
     with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=make_parent_death_hook()) as member:  # noqa: PLW1509, S603
         try:

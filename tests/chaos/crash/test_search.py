@@ -79,12 +79,13 @@ def test_an_acknowledged_entry_requires_its_term_and_the_vote_in_it(found: Recov
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("on_hard_drive", [False, True])
 @pytest.mark.parametrize(("states_max", "distinct"), [(150, 75), pytest.param(None, 3000, marks=pytest.mark.soak)])
 def test_crash_states_of_200_operations_open_with_everything_acknowledged(
-    states_max: int | None, distinct: int
+    states_max: int | None, distinct: int, on_hard_drive: bool
 ) -> None:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
-        recorded = StraceRecording(Path(folder), 200)
+        recorded = StraceRecording(Path(folder), 200, on_hard_drive=on_hard_drive)
         recorded.record_workload()
         report = crash_states.check_crash_states(
             recorded, subsets=4, seed=11, states_max=states_max, say=lambda text: None
