@@ -132,7 +132,7 @@ class Disk:
 
     def create(self, path: Path) -> int:
         """Open an empty file (0600) for reading and writing; an existing one is truncated."""
-        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        return open_without_access_time(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC)
 
     def create_new(self, path: Path) -> int:
         """Open a new file (0600) for writing; the name must not exist, not even as a symbolic link."""
@@ -140,15 +140,11 @@ class Disk:
 
     def open(self, path: Path) -> int:
         """Open an existing file for reading and writing."""
-        return os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        return open_without_access_time(path, os.O_RDWR | os.O_CLOEXEC)
 
     def open_readonly(self, path: Path) -> int:
         """Open a file or folder for reading; a symbolic link is refused."""
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-        try:
-            return os.open(path, flags | os.O_NOATIME)  # updating the access time could write the inode
-        except PermissionError:  # only the file's owner may use O_NOATIME
-            return os.open(path, flags)
+        return open_without_access_time(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
 
     def close(self, fd: int) -> None:
         """Close a descriptor."""
@@ -274,6 +270,15 @@ class ReadOnlyDisk(Disk):
 
     def open(self, path: Path) -> int:
         return self.open_readonly(path)
+
+
+def open_without_access_time(path: Path | str, flags: int) -> int:
+    """Open a file so that reading it does not write its inode, for which even a cached read would wait for the drive.
+    A new file gets the mode 0600."""
+    try:
+        return os.open(path, flags | getattr(os, "O_NOATIME", 0), 0o600)
+    except PermissionError:  # only the file's owner may use O_NOATIME
+        return os.open(path, flags, 0o600)
 
 
 def write_all(disk: Disk, fd: int, data: Bytes | list[Bytes], offset: int) -> None:

@@ -141,3 +141,11 @@ def test_only_fuse_needs_a_sync_of_all_drives_and_never_for_a_new_name(tmp_path,
     Disk().sync_new_name(file)
     Disk().sync_directory(tmp_path)
     assert synced == ([file, tmp_path, "all"] if is_fuse else [tmp_path, tmp_path])
+
+
+@pytest.mark.parametrize("opener", [Disk.create, Disk.open, Disk.open_readonly])
+def test_no_read_updates_an_access_time(tmp_path: Path, opener) -> None:
+    (file := tmp_path / "file").touch()
+    flags = fcntl.fcntl(fd := opener(Disk(), file), fcntl.F_GETFL)
+    os.close(fd)
+    assert flags & os.O_NOATIME

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from api.migration.minio.drives.prefetch import WINDOW_ITEMS, prefetch
+from cluster.disk import open_without_access_time
 from cluster.errors import Refused
 from cluster.work_folder import INNER_NAME
 
@@ -50,7 +51,7 @@ class Drive:
         if not stat.S_ISREG(mode):
             raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "not a regular file", absolute)
         # An explicit buffer size avoids Python's isatty() system call.
-        return open(absolute, "rb", 4096, opener=_open_without_access_time)
+        return open(absolute, "rb", 4096, opener=open_without_access_time)
 
     def load_into_cache(self, path: str, name: str) -> None:
         """Search the first few folders at and below `path` for files with this `name`, and read their first page."""
@@ -98,13 +99,6 @@ class Drive:
             if self._is_link(absolute := f"{absolute}/{folder}"):
                 raise OSError(errno.ELOOP, "symbolic links are not followed", absolute)
         return f"{absolute}/{name}"
-
-
-def _open_without_access_time(path: str, flags: int) -> int:
-    """Open a file so that reading it does not write its inode, which only the file's owner may request."""
-    with contextlib.suppress(PermissionError):
-        return os.open(path, flags | getattr(os, "O_NOATIME", 0))
-    return os.open(path, flags)
 
 
 def describe_file_error(error: OSError) -> str:
