@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from chunkd.adopt import adopt
+from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store import compaction, pack_reader, pack_writer, packs, saved_table
 from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.layout import read_format
@@ -635,4 +636,18 @@ def test_a_damaged_file_is_found_beside_an_intact_record(start_on, tmp_path):
     flip(file_of(tmp_path, chunk.name), MIB)
     assert store.verify_and_quarantine(chunk.name) == "bad"
     assert not file_of(tmp_path, chunk.name).exists()
+    assert read(store, chunk.name) == chunk.data
+
+
+@pytest.mark.parametrize("spins", [True, False])
+def test_a_hard_drive_allocates_a_chunk_file_before_its_first_piece(start_on, monkeypatch, spins):
+    reserved = []
+    monkeypatch.setattr(UnsyncedDisk, "reserve_extent", lambda _disk, _fd, length: reserved.append(length))
+    store, chunk = start_on(spins=spins), as_chunk(random_bytes(MIB))
+    writer = store.begin_put(chunk.name, MIB, chunk.hashes, 1)
+    for start in (0, MIB // 2):
+        writer.write(chunk.data[start : start + MIB // 2])
+        assert reserved == [DATA_OFFSET + MIB] * spins
+    store.finish_put(writer, 1)
+    store.discard_writer(writer)
     assert read(store, chunk.name) == chunk.data
