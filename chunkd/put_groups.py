@@ -6,8 +6,8 @@ how many uploads of the put's kind it is running for this disk. A put waits for 
 while the others keep the cluster busy. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the
 same idea.
 
-A hard drive can only do one sync at a time, so there a put waits for as many uploads as have recently run at
-once.
+A hard drive can only do one sync at a time, so there a put waits for as many uploads as have recently run at once.
+A virtual drive that claims to rotate but syncs quickly is treated as a fast disk.
 
 A group has no task and no timer on the event loop, because those cost more than the group's write. The group's thread
 does the waiting.
@@ -108,6 +108,9 @@ class PutGroups:
             group.is_filled = True
             group.filling.release()
 
+    def _has_slow_hard_drive(self) -> bool:
+        return self._store.is_on_hard_drive and not self._store.syncs.are_fast
+
     def _target_group_size(self, peer: str, uploads: int) -> int:
         now = trio.current_time()
         self._uploads = {other: entry for other, entry in self._uploads.items() if entry[1] > now}
@@ -116,14 +119,14 @@ class PutGroups:
         else:
             self._uploads.pop(peer, None)
         running = sum(count for count, _ in self._uploads.values())
-        if not self._store.is_on_hard_drive:
+        if not self._has_slow_hard_drive():
             return min(PUTS_MAX, running * 2 // 3)
         if running >= self._peak or now > self._peak_until:
             self._peak, self._peak_until = running, now + PEAK_TTL_S
         return self._peak
 
     def _write_group(self, group: _PutGroup) -> list[TrilithError | None]:
-        for wait_s in [HDD_WAIT_S] * HDD_WAITS_MAX if self._store.is_on_hard_drive else [WAIT_S]:
+        for wait_s in [HDD_WAIT_S] * HDD_WAITS_MAX if self._has_slow_hard_drive() else [WAIT_S]:
             size = group.size
             if group.filling.acquire(timeout=wait_s) or group.size == size:
                 break

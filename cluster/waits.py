@@ -22,6 +22,10 @@ WINDOW_S = 15.0
 FAULTS_PER_S_MIN = 5
 """The lowest rate of major page faults that indicates memory pressure. Running new code causes fewer."""
 
+FAST_SYNC_S_MAX = 0.002
+"""The mean duration below which syncs are fast. No platter turns that quickly, but many virtual drives that claim to
+rotate sync faster."""
+
 _SYNCS = 64
 _SLOW_SYNC_S = 0.01  # syncs faster than this do not read the kernel's CPU time counters, which would slow them down
 _RECENT_S = 300.0
@@ -89,6 +93,9 @@ class SyncTimes:
         self.last_s = 0.0
         self.suggests_hard_drive = False
         """Whether recent syncs took as long as on a hard drive. This detects hard drives below a pool or a share."""
+        self.are_fast = False
+        """Whether the moving average is below `FAST_SYNC_S_MAX`. False until a few syncs have been timed."""
+        self._mean_s = 2 * FAST_SYNC_S_MAX
         self._ended_at = 0.0
         self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
 
@@ -107,6 +114,8 @@ class SyncTimes:
         sync()
         self._ended_at = ended = time.perf_counter()
         self.last_s = took_s = (ended - began) / shares
+        self._mean_s += (took_s - self._mean_s) / 8
+        self.are_fast = self._mean_s < FAST_SYNC_S_MAX
         processor_s = (sum(_processor_times() or before) - sum(before)) / shares if before else 0.0
         self._recent.append((took_s, processor_s, max(0.0, took_s - processor_s)))
         if (took_s - processor_s >= _HDD_SYNC_S_MIN) != self.suggests_hard_drive:

@@ -164,7 +164,7 @@ class ReadyLoop:
         * `flush_responses` is called between two steps of one `step_nowait`.
         """
         self.is_on_hard_drive = False
-        """Whether the member's drive has to seek, so that syncs should be rare. The member keeps this up to date."""
+        """Whether the member's drive seems to have platters, which may spin down. The member keeps this up to date."""
         self._flush_responses = flush_responses
         self._is_stepping = False  # True while `step_nowait` is running
         self._watch = SlowSyncMonitor(timings.heartbeat_s, self._on_slow_sync)
@@ -195,7 +195,7 @@ class ReadyLoop:
             on_full=self._on_database_commit_stuck,
             proposed=self.commits.batch_at,
             readers=database.readers,
-            is_on_hard_drive=lambda: self.is_on_hard_drive,
+            is_on_hard_drive=self._has_slow_hard_drive,
         )
         self._is_only_voter = core.status.membership.majority == 1
         self._thread = DriveThread()
@@ -386,9 +386,14 @@ class ReadyLoop:
             self._is_stepping = False
         self._wake.wake()
 
+    def _has_slow_hard_drive(self) -> bool:
+        """Return whether syncs should be rare. Many fast virtual drives claim to rotate, so the measured syncs must
+        confirm it."""
+        return self.is_on_hard_drive and not self._latency.is_fast
+
     def _expects_more_commands(self) -> bool:
         """Return whether the waiting commands are probably the first of a burst, because bursts have just occurred."""
-        if self.commits.pending >= BURST_COMMANDS_MIN:
+        if self.commits.pending >= BURST_COMMANDS_MIN and self._has_slow_hard_drive():
             self._bursts_until = trio.current_time() + BURST_MEMORY_S
         return self._logic.can_propose_commands and trio.current_time() < self._bursts_until
 
@@ -626,8 +631,7 @@ class ReadyLoop:
 
     def _publish_status(self) -> None:
         stalled_s = self._watch.longest_wait_s()
-        # Many fast virtual drives claim to rotate, so the measured syncs must confirm that.
-        self._database.pages.may_stall = stalled_s > 0 or (self.is_on_hard_drive and not self._latency.is_fast)
+        self._database.pages.may_stall = stalled_s > 0 or self._has_slow_hard_drive()
         self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
 
     def _on_entries_executed(self, done: Iterable[ExecutedEntry]) -> None:

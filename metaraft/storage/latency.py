@@ -7,10 +7,6 @@ from collections.abc import Callable
 
 from cluster.waits import SyncTimes
 
-INLINE_S_MAX = 0.002
-"""The mean sync duration below which syncs run directly on the event loop. The loop has nothing else to do meanwhile,
-and a thread would take a third longer."""
-
 _STALL_S = 0.1
 
 
@@ -19,13 +15,13 @@ class LatencyEstimate:
     timed."""
 
     def __init__(self) -> None:
-        self._mean_s = 2 * INLINE_S_MAX
         self.times = SyncTimes()
 
     @property
     def is_fast(self) -> bool:
-        """Whether syncs are fast enough for the next one to run on the event loop."""
-        return self._mean_s < INLINE_S_MAX
+        """Whether syncs are fast enough for the next one to run on the event loop. The loop has nothing else to do
+        meanwhile, and a thread would take a third longer."""
+        return self.times.are_fast
 
     @property
     def has_last_sync_stalled(self) -> bool:
@@ -36,4 +32,3 @@ class LatencyEstimate:
         """Call the blocking function `sync`, and record its duration. `shares` is the number of ordinary syncs that
         this one call counts as."""
         self.times.time_sync(sync, shares)
-        self._mean_s += (self.times.last_s - self._mean_s) / 8

@@ -59,6 +59,15 @@ async def test_all_uploads_share_a_sync_on_a_hard_drive(tmp_path, monkeypatch):
         assert [call for call, _ in disk.calls].count("fdatasync") == 1
 
 
+async def test_a_fast_drive_that_claims_to_rotate_does_not_wait_for_all_uploads(tmp_path, monkeypatch):
+    monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: True)
+    monkeypatch.setattr(put_groups, "HDD_WAIT_S", 40.0)  # longer than the deadline of a put
+    async with daemon(make_config(tmp_path), FaultyDisk()) as (client, store):
+        store.syncs.are_fast = True
+        await put(client, 10)
+        assert store.count == 1
+
+
 async def put_large(client, uploads, size, is_shared):
     memory = SharedMemory(size)
     memory[:] = data = random_bytes(size)

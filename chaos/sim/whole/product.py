@@ -66,10 +66,12 @@ def use_hard_drives() -> None:
     """Make members and chunk daemons write as they do on hard drives: with rare checkpoints, and larger packed
     chunks."""
     from chunkd.store import store
+    from cluster import waits
     from metaraft.server import member
 
     for module in (store, member):
         replace_attributes(module, is_on_spinning_drive=lambda _: True)
+    replace_attributes(waits, FAST_SYNC_S_MAX=0)
 
 
 def replace_in_all_modules(old: object, new: object) -> None:

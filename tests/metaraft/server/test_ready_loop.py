@@ -16,6 +16,7 @@ import trio.testing
 
 from cluster.errors import Corrupt
 from cluster.limits import Limits, Timings
+from cluster.waits import FAST_SYNC_S_MAX
 from metaraft.journal.journal import Entry, Journal
 from metaraft.journal.preallocation import Preallocation
 from metaraft.protocol.command_and_query import Done
@@ -39,7 +40,7 @@ from metaraft.rows.cold_pages import PageFaultTracker
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
-from metaraft.storage.latency import INLINE_S_MAX, LatencyEstimate
+from metaraft.storage.latency import LatencyEstimate
 from tests.metaraft.server.replies import Kept, envelope
 from tests.polling import TIMEOUT_S, until
 
@@ -66,7 +67,7 @@ class GatedDatabase:
     disk."""
 
     readers = None
-    commit_s = 2 * INLINE_S_MAX
+    commit_s = 2 * FAST_SYNC_S_MAX
 
     def __init__(self) -> None:
         self.applied = self.changes = 0
@@ -471,7 +472,7 @@ async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_shor
         applier.advance_commit_index(61)
         await progress.until(applier, 61)
         assert database.threads[-1] is not here
-        database.commit_s = 20 * INLINE_S_MAX
+        database.commit_s = 20 * FAST_SYNC_S_MAX
         for index in range(62, 70):
             applier.advance_commit_index(index)
             await progress.until(applier, index)

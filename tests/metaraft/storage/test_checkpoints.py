@@ -27,6 +27,7 @@ def _no_timed_checkpoints(monkeypatch):
     for name in ("CHECKPOINT_INTERVAL_S", "CHECKPOINT_IDLE_S", "CHECKPOINT_DURATION_S"):
         monkeypatch.setattr(applier, name, 1000.0)
     monkeypatch.setattr("metaraft.server.member.is_on_spinning_drive", lambda _: True)
+    monkeypatch.setattr("cluster.waits.FAST_SYNC_S_MAX", 0)
 
 
 class Twins:
@@ -153,3 +154,15 @@ async def test_acknowledged_writes_survive_a_crash_before_their_checkpoint(count
             config.path(f"crashed-{node.slot}").rename(config.path(node.directory))
         async with members_of(config) as (_, client):
             assert (await client.read(GetObject("b", "k"), deadline=soon())).version.body.data == b"3"
+
+
+async def test_a_fast_drive_that_claims_to_rotate_postpones_no_commit(monkeypatch):
+    monkeypatch.setattr("metaraft.storage.latency.LatencyEstimate.is_fast", True)
+    with cluster_folder(members=1) as config:
+        async with members_of(config) as (members, client):
+            (member,) = members.running.values()
+            await until(lambda: member.ready_loop.is_on_hard_drive)
+            await client.commit(CreateBucket("b", "o", COPIES), deadline=soon())
+            await client.commit(put("k"), deadline=soon())
+            last = await client.read_index(deadline=soon())
+            await until(lambda: member.store.applied >= last)
