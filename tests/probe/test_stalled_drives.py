@@ -158,4 +158,5 @@ def test_a_bucket_that_is_created_during_the_first_start_waits_for_all_disks():
     (site := Site()).begin(drives=4)
     assert wait(lambda: site.http.s3("PUT", "/files").status, lambda status: status != 503, retried=(OSError,)) == 200
     site.wait_ok()
+    wait(lambda: site.run("bucket", "show", "files", code=None).returncode == 0)  # the supervisor is ready last
     assert schemes(site, "files") == ["2+2"]
