@@ -81,7 +81,8 @@ def replace_in_all_modules(old: object, new: object) -> None:
 
 
 def _product_modules() -> Iterator[ModuleType]:
-    return (one for name, one in [*sys.modules.items()] if one is not None and name.partition(".")[0] in PACKAGES)
+    found = (module for name, module in [*sys.modules.items()] if name.partition(".")[0] in PACKAGES)
+    return filter(None, found)  # None blocks the import of a module
 
 
 def _replace_system_calls() -> None:
