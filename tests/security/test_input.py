@@ -127,6 +127,7 @@ UNPACKING_NOTHING_OF_CLIENTS = [
     "api/migration/importing/hidden_keys.py",  # reads only the names in an archive from the source of an import
     "api/migration/minio/users/export.py",
     "api/host/backup/destination.py",
+    "metaraft/snapshot/file_order.py",  # reads its own temporary file
     "api/core/data/frames.py",
 ]
 """Files of the product itself, two writers that only pack, a fault run that reads its own inventories, files that the

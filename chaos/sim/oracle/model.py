@@ -101,6 +101,7 @@ class Model:
         self.clock: Clock | None = None
         self.revision = 0
         self.horizon = 0
+        self.collected_ms = 0
         self.bucket_ids = 0
         self.buckets: dict[str, Bucket] = {}
         self.objects: dict[tuple[str, str], Version] = {}
@@ -391,6 +392,7 @@ class Model:
 
     def release_chunk_references(self, command: ReleaseChunkReferences) -> Result:
         """Drop the chunk references of deleted and overwritten objects, which are queued in the trash, oldest first."""
+        self.collected_ms = self.clock.latest_ms if self.clock else 0
         if not self.trash:
             return ReferencesReleased(0, more=False)
         revision = self._next_revision()

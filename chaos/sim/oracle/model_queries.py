@@ -90,7 +90,11 @@ def _get_chunk_locations(model: SnapshotModel, query: GetHolders) -> QueryResult
 
 def _get_space(model: SnapshotModel, _query: GetSpace) -> QueryResult:
     disks = tuple(model.disks[disk_id] for disk_id in sorted(model.disks))
-    return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks, clock=model.clock, level=LEVEL))
+    return SpaceFound(
+        SpaceInfo(
+            1, model.revision, model.horizon, disks, clock=model.clock, level=LEVEL, collected_ms=model.collected_ms
+        )
+    )
 
 
 def _list_parts(model: SnapshotModel, query: ListParts) -> QueryResult:
