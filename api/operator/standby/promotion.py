@@ -53,7 +53,7 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
             await follower.run()
         elif record.stage == "promoting":
             _restart_server(config)
-        while record and record.stage == "promoted":
+        while record.stage == "promoted":
             process.unfenced = link.token.name, link.token.origins[0]
             with suppress(TrilithError, OSError):
                 # Without the credential, the site was set up again, or its operator has chosen to let it serve.
@@ -64,7 +64,8 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
                 break
             await trio.sleep(FENCE_RETRY_S)
             if not is_avoiding_drive_access():  # a change of the file wakes this process
-                record = read_standby_record(config.base)
+                if (record := read_standby_record(config.base)) is None:
+                    break
         process.unfenced = None
 
 

@@ -59,6 +59,7 @@ LAST_SEEDS = {
     "names keys when executed": 20,
     "overlooks new versions": 1,
     "overlooks the holder of the lease": 1,
+    "promotes without draining": 1,
     "reads at a deposed leader": 22,
     "reads before its no-op": 2,
     "reads directly without a majority": 20,
