@@ -63,9 +63,9 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
                 await in_thread(record_stage, config, record, "done")
                 break
             await trio.sleep(FENCE_RETRY_S)
-            if not is_avoiding_drive_access():  # a change of the file wakes this process
-                if (record := read_standby_record(config.base)) is None:
-                    break
+            # A change of the file wakes this process.
+            if not is_avoiding_drive_access() and (record := read_standby_record(config.base)) is None:
+                break
         process.unfenced = None
 
 
