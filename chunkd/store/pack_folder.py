@@ -22,7 +22,6 @@ from chunkd.store.pack_table import Pack, PackTable
 from cluster.disk import Disk, write_all
 from cluster.errors import Unavailable
 
-
 _HOLE_BYTES = 4096
 """The block size of common file systems, also on hosts with larger memory pages."""
 
