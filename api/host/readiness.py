@@ -108,7 +108,7 @@ def find_not_ready_reasons(
             if _is_waiting_for_hosts_to_join(facts)
             else None
         )
-    reads = any(map(_serves_reads, facts["chunkds"]))
+    reads = facts.get("role") != "replaced" and any(map(_serves_reads, facts["chunkds"]))
     serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
     return NotReadyReasons(
         serves, nodes, cluster, _is_cluster_forming(facts) or (bool(others) and not (serves and all(others)))

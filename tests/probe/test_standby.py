@@ -92,6 +92,7 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     site.launch(first)
     assert wait(lambda: first.http.s3("GET", "/files/k100"), retried=OSError, pause_s=0.01).status == 503
     assert first.http("GET", "/minio/health/ready", key=False).status == 503
+    first.running.wait_for("does not serve")
     first.running.wait_for("has replaced this site")
     first.run("backup", "add", site.new_drive("usb").folder / "saved", "--full")
     first.running.stop()
