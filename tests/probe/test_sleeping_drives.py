@@ -1,5 +1,7 @@
 """An idle server leaves its drives alone while monitors ask it."""
 
+import json
+import os
 import time
 from pathlib import Path
 
@@ -7,7 +9,7 @@ import pytest
 
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.idle import AWAKE_AFTER_MIDNIGHT_S
-from tests.driver import Site, trilith
+from tests.driver import Running, Site, trilith, wait
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents
 
@@ -16,6 +18,32 @@ pytestmark = pytest.mark.probe
 
 def files_of(folders):
     return {one: one.lstat().st_mtime_ns for folder in folders for one in (folder, *folder.rglob("*"))}
+
+
+def mount_drive(drives, name, *, is_rotational=True):
+    """Return the folder of a new drive, and that of its device in /sys."""
+    number = drives.seen(drive := drives.mount(name, "ext4")).stat().st_dev
+    device = Path(f"/sys/dev/block/{number >> 8}:{number & 255}")
+    drives.callback((flag := device / "queue/rotational").write_text, flag.read_text())
+    flag.write_text(str(int(is_rotational)))
+    return drive, device
+
+
+def accesses(device):
+    """The numbers of reads and writes that a device has completed."""
+    fields = (device / "stat").read_text().split()
+    return int(fields[0]), int(fields[4])
+
+
+def evict_files(folder):
+    for path in (one for one in folder.rglob("*") if one.is_file()):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def skip_around_midnight():
+    if (time.time() + 600) % 86_400 < 600 + AWAKE_AFTER_MIDNIGHT_S:
+        pytest.skip("a server is awake after midnight")
 
 
 @pytest.mark.simulated
@@ -47,29 +75,52 @@ def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
 @pytest.mark.long
 @pytest.mark.parametrize("is_rotational", [True, False])
 def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
-    def accesses():
-        fields = (device / "stat").read_text().split()
-        return int(fields[0]), int(fields[4])
-
     def watch(seconds):
-        before = accesses()
+        before = accesses(device)
         for _ in range(seconds // 5):
             assert server.http("GET", "/minio/health/status", key=False).status == 200
             assert server.compactions() == 0
             time.sleep(5)
         trilith("status", drive, enter=drives.enter)
-        return tuple(after > count for after, count in zip(accesses(), before, strict=True))
+        return tuple(after > count for after, count in zip(accesses(device), before, strict=True))
 
-    if (time.time() + 600) % 86_400 < 600 + AWAKE_AFTER_MIDNIGHT_S:
-        pytest.skip("a server is awake after midnight")
+    skip_around_midnight()
     with Drives(folder) as drives:
-        number = drives.seen(drive := drives.mount("d", "ext4")).stat().st_dev
-        device = Path(f"/sys/dev/block/{number >> 8}:{number & 255}")
-        drives.callback((flag := device / "queue/rotational").write_text, flag.read_text())
-        flag.write_text(str(int(is_rotational)))
+        drive, device = mount_drive(drives, "d", is_rotational=is_rotational)
         with Server(drive, enter=drives.enter, new=True) as server:
             server.put(objects := contents(2))
             assert any(not watch(70)[1] for _ in range(5))
             Path("/proc/sys/vm/drop_caches").write_text("3")
             assert watch(70) == (not is_rotational, False)
             assert not server.lacks(objects)
+
+
+@pytest.mark.long
+def test_an_idle_primary_and_its_standby_neither_read_nor_write_their_drives(folder):
+    def run(drive, *words):
+        return trilith(*words, "--dir", drive, enter=drives.enter).stdout
+
+    def is_current(drive):
+        return json.loads(run(drive, "standby", "list", "--json"))["standbys"][0]["state"] == "current"
+
+    def watch(seconds):
+        """Return for each site whether it has read, and whether it has written."""
+        before = [*map(accesses, devices)]
+        time.sleep(seconds)
+        return [(now[0] > old[0], now[1] > old[1]) for old, now in zip(before, map(accesses, devices), strict=True)]
+
+    skip_around_midnight()
+    with Drives(folder) as drives:
+        (first, second), devices = zip(*(mount_drive(drives, name) for name in "ab"), strict=True)
+        with Server(first, enter=drives.enter, new=True) as server:
+            options = "--address=127.0.0.1:0", f"--standby={run(first, 'standby', 'add', 'second').strip()}"
+            with Running("server", second, *options, enter=drives.enter) as standby:
+                standby.wait_for("is a standby")
+                server.put(contents(2))
+                wait(lambda: is_current(second), pause_s=5)
+                assert any(not any(has_written for _, has_written in watch(70)) for _ in range(5))
+                for drive in (first, second):
+                    evict_files(drives.seen(drive))
+                assert not any(has_read for has_read, _ in watch(70))  # the eviction itself writes access times
+                assert is_current(first)
+                assert is_current(second)
