@@ -105,7 +105,7 @@ def _digests(native: NativeMd5, messages: Sequence[bytes]) -> list[bytes]:
 
 
 def _shortest_times_s(*functions: Callable[[], object]) -> list[float]:
-    """Time each function in alternating rounds. The shortest time is the one that other programs disturbed least."""
+    """Return each function's shortest time in alternating rounds, because other programs disturb single rounds."""
 
     def time_s(function: Callable[[], object]) -> float:
         began = time.perf_counter()

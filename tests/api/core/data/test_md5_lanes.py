@@ -104,7 +104,8 @@ def test_a_cancelled_upload_changes_no_other_md5_and_keeps_no_buffer(module, upl
     trio.run(main)
 
 
-async def test_concurrent_uploads_share_passes_and_a_lone_upload_uses_hashlib(module, monkeypatch):
+@pytest.mark.parametrize("headers", [{}, {"x-amz-server-side-encryption": "AES256"}], ids=["plain", "encrypted"])
+async def test_concurrent_uploads_share_passes_and_a_lone_upload_uses_hashlib(module, monkeypatch, headers):
     native, lanes_used = NativeMd5(module, next(filter(module.supports, INSTRUCTION_SETS)), 2), Counter()
 
     def update(pairs, *arguments):
@@ -112,12 +113,15 @@ async def test_concurrent_uploads_share_passes_and_a_lone_upload_uses_hashlib(mo
         module.update(pairs, *arguments)
 
     async def put_and_check_etag(path, body):
-        assert (await cluster.put(path, body)).json["etag"].strip('"') == hashlib.md5(body).hexdigest()
+        response = await cluster.call("PUT", path, body, headers=headers)
+        assert response.json["etag"].strip('"') == hashlib.md5(body).hexdigest()
         assert (await cluster.get(path)).body == body
 
     counting = NativeMd5(SimpleNamespace(update=update), native.instruction_set, 2)
     monkeypatch.setattr("api.core.data.writer.load_native_md5", lambda: counting)
     monkeypatch.setattr("api.core.data.writer.available_cores_rounded_up", lambda: 2)
+    # Without a second buffer, encryption overwrites the bytes that the MD5 must have read.
+    monkeypatch.setattr(BufferPool, "maybe_acquire_same_kind_of_buffer", lambda *_: None)
     async with running_cluster(members=1) as cluster:
         for _ in range(2):
             await put_and_check_etag("/objects/default/lone", random_bytes(MIB))
