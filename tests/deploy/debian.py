@@ -70,7 +70,7 @@ def python_of_image(checkout: Path = ROOT) -> str:
 
 
 def install_python(folder: Path, version: str, *options: str) -> None:
-    """Install conda-forge's Python into a new folder. The options are those of `micromamba create`."""
+    """Install conda-forge's Python into a new folder. `options` are passed to `micromamba create`."""
     create = [environments.program("micromamba"), "create", "--yes", "--quiet", "--prefix", folder, *options]
     with online():
         channel = ["--override-channels", "--channel=conda-forge"]

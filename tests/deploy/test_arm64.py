@@ -34,7 +34,7 @@ VERSION = "{}.{}".format(*sys.version_info)
 PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 FOR_ARM64 = ("--no-deps", "--platform=manylinux2014_aarch64", "--platform=manylinux_2_28_aarch64")
 CPUS = ("cortex-a53", "neoverse-n1", "max")
-"""The oldest kind of ARM64 processor, that of many servers, and one with all extensions."""
+"""The oldest ARM64 processor, a common server processor, and one with all extensions."""
 
 KEY = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
 

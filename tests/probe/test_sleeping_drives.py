@@ -21,7 +21,7 @@ def files_of(folders):
 
 
 def mount_drive(drives, name, *, is_rotational=True):
-    """Return the folder of a new drive, and that of its device in /sys."""
+    """Mount a new drive. Returns its mount point, and the folder of its device in /sys."""
     number = drives.seen(drive := drives.mount(name, "ext4")).stat().st_dev
     device = Path(f"/sys/dev/block/{number >> 8}:{number & 255}")
     drives.callback((flag := device / "queue/rotational").write_text, flag.read_text())
