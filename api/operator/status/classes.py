@@ -65,7 +65,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) in drives
         )
         one.may_need_recovery = bool(describe_metadata_risk(members.values(), len(survey.members), one.survives_disks))
-    facts.usable_bytes = facts.classes[0].usable_bytes
+    facts.usable_bytes = first.usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
         if reason := describe_disk_shortage(scheme, space.disks):
@@ -75,6 +75,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         if error := too_few_disks_error(Zones.from_disks(space.disks), scheme_for_part(scheme, 0), up):
             report.add("degraded", f"the class {name} does not accept writes: {error.message}")
     report.add_metrics(_CLASSES, facts.classes, **{"class": "name"})
+
+
+def apply_default_coding(facts: StatusFacts) -> None:
+    """If new buckets use erasure coding, report STANDARD with that scheme and the space that is usable with it."""
+    for coding in facts.codings if facts.classes else ():
+        if f"{coding.k}+{coding.m}" == facts.coded:
+            facts.classes[0].scheme, facts.classes[0].usable_bytes = facts.coded, coding.usable_bytes
 
 
 def limit_tolerance_to_proven_losses(facts: StatusFacts) -> None:

@@ -237,6 +237,7 @@ class StatusReader:
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
             host.needed = "" if host.state == "down" else stopping.why_host_is_needed(survey, host)
+        classes.apply_default_coding(facts)
         classes.limit_tolerance_to_proven_losses(facts)
         add_tolerance(facts)
         report_growth(self._growth, facts, reports["disks"])

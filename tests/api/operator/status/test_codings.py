@@ -12,6 +12,7 @@ from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from tests.api.operator.status.watched import disk_id, watched
+from tests.driver import Site
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -34,6 +35,16 @@ async def test_the_status_shows_free_space_protection_and_what_cannot_be_read():
         await seen.shows("degraded", 8, "1 chunk has too few replicas or fragments")
         await seen.cluster.stop("chunk-2")
         await seen.shows("unavailable", 8, "1 chunk cannot be read until a disk that has it is back")
+
+
+@pytest.mark.simulated
+def test_the_class_standard_has_the_default_coding_of_a_server():
+    (site := Site()).start(drives=4)
+    facts = site.status()
+    (standard,), (coding,) = facts["classes"], facts["codings"]
+    assert (standard["scheme"], standard["usable_bytes"]) == ("2+2", coding["usable_bytes"])
+    assert standard["usable_bytes"] > facts["usable_bytes"]
+    assert site.run("class", "list").stdout.splitlines()[1].split()[:2] == ["STANDARD", "2+2"]
 
 
 async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():

@@ -12,11 +12,7 @@ import { SchemeFields, schemeOf } from "../../parts/scheme.js";
 
 const NAMES = ["STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE", "REDUCED_REDUNDANCY", "EXPRESS_ONEZONE"];
 
-// Returns the redundancy scheme of new buckets in words, and the space that is usable with it.
-export function defaultScheme({ coded, codings = [], copies, usable_bytes: usable }) {
-  const coding = codings.find(({ k, m }) => `${k}+${m}` === coded);
-  return coding ? { scheme: `erasure coding ${coded}`, usable: coding.usable_bytes } : { scheme: plural(copies, "copy", "copies"), usable };
-}
+export const isCoded = ({ scheme }) => scheme.includes("+");
 
 // Checkboxes for the disks that a class can use: the disks of STANDARD, and the current disks of the class `own`.
 function DiskFields({ status: { classes, chunkds }, own }) {
@@ -34,8 +30,7 @@ function DiskFields({ status: { classes, chunkds }, own }) {
 
 export function Classes({ status, mayChange, onChange }) {
   const [{ kind, one: chosen }, setDialog] = useState({});
-  const { scheme, usable } = defaultScheme(status);
-  const classes = status.classes.map((one, index) => (index ? one : { ...one, scheme, usable_bytes: usable }));
+  const { classes } = status;
   const close = () => setDialog({});
   const unused = NAMES.filter((name) => !classes.some((one) => one.name === name));
   async function send(method, name, body, notice) {
@@ -54,7 +49,7 @@ export function Classes({ status, mayChange, onChange }) {
         <thead><tr>${["Class", "Disks", "Content", "Used", "Usable", "Survives losing"].map((name) => html`<th scope="col">${name}</th>`)}<td /></tr></thead>
         <tbody>${classes.map((one, index) => html`
           <tr key=${one.name}>
-            <th scope="row"><span>${one.name}</span><small class="nowrap">${one.archive && "archive, "}${one.coded ? `EC ${one.scheme}` : one.scheme}</small></th>
+            <th scope="row"><span>${one.name}</span><small class="nowrap">${one.archive && "archive, "}${isCoded(one) ? `EC ${one.scheme}` : one.scheme}</small></th>
             <td data-name="Disks">${one.shares_disks ? "shared with STANDARD" : html`<span>${one.disks.map((name, at) => html`${at > 0 && ", "}<span class="nowrap">${name}</span>`)}</span>`}</td>
             <td data-name="Content"><span class="nowrap">${formatSize(one.content_bytes)}<small> in ${plural(one.objects, "version")}</small></span></td>
             <td data-name="Used" class="nowrap"><span>${formatSize(one.used_bytes)}${!one.shares_disks && html`<small>by all files</small>`}</span></td>

@@ -6,7 +6,7 @@ import { WhenLoaded } from "../../parts/fields.js";
 import { capitalize, duration, formatCount, formatSize } from "../../parts/format.js";
 import { routeUrl } from "../../parts/route.js";
 import { BackupSummary } from "./backups.js";
-import { defaultScheme } from "./classes.js";
+import { isCoded } from "./classes.js";
 import { Standbys } from "./standbys.js";
 import { Charts } from "./charts.js";
 import { HealthSummary } from "./findings.js";
@@ -17,12 +17,13 @@ const UNKNOWN = ["–", "Currently unknown"];
 function Figures({ status }) {
   if (status.role === "standby") return null; // its own metadata has no objects
   const { classes = [], tolerance } = status;
-  const { scheme, usable } = defaultScheme(status);
+  const [standard] = classes;
+  const usable = standard?.usable_bytes ?? null;
   const sum = (field) => classes.reduce((total, one) => total + one[field], 0);
   const figures = {
     Stored: classes.length ? [formatSize(sum("content_bytes")), "Object data, not counting replicas"] : UNKNOWN,
     Objects: classes.length ? [formatCount(sum("objects")), "Including previous versions"] : UNKNOWN,
-    "Usable space": usable === null ? UNKNOWN : [formatSize(usable), `For new objects with ${scheme}`],
+    "Usable space": usable === null ? UNKNOWN : [formatSize(usable), `For new objects with ${isCoded(standard) ? "erasure coding " : ""}${standard.scheme}`],
     "Survives losing": tolerance ? [tolerance.losses, tolerance.detail].map(capitalize) : UNKNOWN,
   };
   return html`
