@@ -82,7 +82,7 @@ def put(
     """Upload a file, or standard input (-), as BUCKET/KEY.
 
     A file above 64 MiB is uploaded in parts. After an interruption, the same command resumes the upload, unless the
-    file has changed.
+    file has changed. An upload from standard input may have at most 5 GiB, and cannot be resumed.
 
     With --recursive, files that are already stored are skipped. A file whose name is not a valid key is skipped too,
     and the exit code is then 8.
