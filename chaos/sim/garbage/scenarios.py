@@ -174,10 +174,9 @@ async def check_surplus_replicas(site: GarbageCollectionCluster) -> None:
     delay), without waiting for the periodic search for orphaned replicas."""
     site.scheme = Replicated(2)
     site.commit(SetScheme(BUCKET, site.scheme))
-    site.put_object("kept", [chunk_id := site.world.random.randbytes(32)])
+    site.put_object("kept", [site.world.random.randbytes(32)])
     await trio.sleep_until(15)
-    # Stores the chunk again, so that the first search for orphaned replicas (at 30 s) cannot delete it.
-    site.store_chunk(chunk_id, site.daemons)
+    site.list_call_s = 600  # as on a large disk, the search for orphaned replicas takes long
     await trio.sleep_until(140)
     replicas = sum(len(daemon.disk.replicas) for daemon in site.daemons)
     site.require(replicas == 2, "pace", f"a chunk that needs two copies has {replicas} replicas")

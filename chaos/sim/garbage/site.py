@@ -41,7 +41,7 @@ class GarbageCollectionCluster:
     """A small simulated cluster in which a garbage collection scenario runs.
 
     `delete_call_s` has the time that each daemon needs for a delete call. The default is one operation of a spinning
-    disk, as for chunks in a pack.
+    disk, as for chunks in a pack. `list_call_s` is the time that every daemon needs to list its chunks.
     """
 
     def __init__(self, seed: int, disks: int, horizon_s: float, transcript: Transcript | None = None) -> None:
@@ -56,19 +56,26 @@ class GarbageCollectionCluster:
                 Daemon(node_config(number, disk.disk_id, f"host{number}"), disk, self._count_deleted_replica)
             )
         self.delete_call_s = dict.fromkeys(self.daemons, 1 / 150)
+        self.list_call_s = 0.0
         configured = tuple(daemon.node for daemon in self.daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
 
     def run_scenario(self, scenario: Callable[["GarbageCollectionCluster"], Awaitable[None]]) -> Outcome:
         """Run a scenario while the steward runs, and return the outcome."""
-        call_s = self.delete_call_s
+        site = self
 
         class Client(SimulatedClient):
             async def delete(
                 self, ids: Sequence[bytes], horizon: int, *, deadline: float, trace_id: str = "", space: int = 1
             ) -> list[bool]:
-                await trio.sleep(call_s[self._daemon] if ids else 0)
+                await trio.sleep(site.delete_call_s[self._daemon] if ids else 0)
                 return await super().delete(ids, horizon, deadline=deadline)
+
+            async def list(
+                self, after: bytes = b"", limit: int = 1000, *, deadline: float, trace_id: str = "", space: int = 1
+            ) -> tuple[tuple[bytes, ...], bool]:
+                await trio.sleep(site.list_call_s)
+                return await super().list(after, limit, deadline=deadline)
 
         async def main(nursery: trio.Nursery) -> None:
             meta = MetadataClient(self.world, self.steward, self.state)
