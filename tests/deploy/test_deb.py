@@ -169,7 +169,7 @@ def test_files_of_root_are_named_with_the_remedy(host):
     host(f"systemctl stop trilith; cd {HOME}; chown root cluster.toml; chmod 600 cluster.toml")
     assert host("systemctl show --value --property Result trilith") == "success\n"
     for line in (f"trilith up {HOME}", "trilith settings list", "sudo -u trilith trilith status"):
-        assert f"cluster.toml in {HOME}; run `sudo chown -R trilith {HOME}`" in host.refusal(line)
+        assert f"cluster.toml in {HOME}, which root owns; run `sudo chown -R trilith {HOME}`" in host.refusal(line)
     host(f"chown -R trilith {HOME}; systemctl start trilith")
 
 

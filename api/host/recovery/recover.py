@@ -170,7 +170,6 @@ def recover_cluster(given: Path, options: RecoveryOptions, review: ReviewCallbac
     recoveries. Raises Refused: HasQuorum if the old cluster works, NothingFound or NoDisk if too little is left, and
     RecoveryUnderWay during another recovery.
     """
-    refuse_on_standby(given, "promote it, or start it with a new token and --discard-newer")
     folder = given.resolve()
     for path in (str(folder), *options.disks, *options.member_dir):
         require_utf8_path(Path(path))
@@ -179,6 +178,7 @@ def recover_cluster(given: Path, options: RecoveryOptions, review: ReviewCallbac
         if not is_this_host(options.address):
             raise Refused("BadAddress", f"{options.address} is not an address of this host")
     options = _switch_to_folder_owner(given, options)
+    refuse_on_standby(given, "promote it, or start it with a new token and --discard-newer")
     with _locked_work_folder(folder):
         if (plan := steps.read_stored_plan(folder)) is not None:
             _resume_recovery(folder, plan, options)
