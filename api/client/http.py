@@ -405,8 +405,10 @@ class Client:
         path = target.partition("?")[0]
         detail = {"status": str(status)}
         if body is None:
-            text = raw[:200].decode("utf-8", "replace").strip()
+            title = _HTML_TITLE.search(raw)
+            text = (title[1] if title else raw)[:200].decode("utf-8", "replace").strip()
             message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
+            message += "; a proxy has responded, but it may not reach the server" * (status in (502, 504))
             return _error_class_for_status(method, status)(
                 _STATUS_CODES.get(status, f"Http{status}"), message, detail=detail
             )
@@ -594,6 +596,7 @@ def http_status_of(error: TrilithError) -> str:
 
 
 _XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")
+_HTML_TITLE = re.compile(rb"<title>([^<]*)</title>", re.IGNORECASE)
 _STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
 
 

@@ -56,6 +56,13 @@ async def test_only_a_person_is_led_to_the_console(settings, location) -> None:
             assert "location" not in (await cluster.call("GET", "/", headers=PERSON | other, key=None)).headers
 
 
+async def test_a_person_is_not_led_from_the_https_of_a_proxy_to_plain_http() -> None:
+    async with running_cluster(chunkds=0, s3=S3Config(like_minio=True, trusted_proxies=("127.0.0.1",))) as cluster:
+        for scheme, location in (("http", "http://example.com:9001/"), ("https", None)):
+            response = await cluster.call("GET", "/", headers=PERSON | {"x-forwarded-proto": scheme}, key=None)
+            assert response.headers.get("location") == location
+
+
 @pytest.mark.parametrize(
     ("path", "apart"), [("", ["files.example.com"]), (":8443", ["files.example.com"]), ("/ui/", [])]
 )

@@ -111,7 +111,7 @@ def test_policies_see_the_address_of_the_client_and_its_tls(proxy: Proxy, bucket
 
 
 def test_the_log_of_the_proxy_has_no_signature(proxy: Proxy, bucket: str) -> None:
-    log = proxy.folder / "trilith.log"
+    log = proxy.folder / "trilith.log"  # also has the errors for the host that is down
     assert proxy.send("GET", proxy.presign("GET", f"{bucket}/logged"))[0] == 404
     block_until(lambda: b"/logged" in log.read_bytes())
     assert b"Signature" not in log.read_bytes()

@@ -184,6 +184,12 @@ def test_each_error_response_is_one_of_the_four_kinds(
     assert len(script.seen) == 1
 
 
+def test_the_error_page_of_a_proxy_is_reduced_to_its_title() -> None:
+    page = answering(502, b"<html>\r\n<head><title>502 Bad Gateway</title></head>\r\n<body>")
+    with client_for(page) as (_, client), pytest.raises(Unavailable, match="502: 502 Bad Gateway; a proxy has"):
+        client.call("GET", "/objects/x", repeatable=False)
+
+
 def test_a_response_can_have_as_many_headers_as_an_object_has_metadata() -> None:
     headers = "".join(f"x-amz-meta-{number}: a\r\n" for number in range(Limits().request_headers_max))
     with client_for(answering(200, headers=headers)) as (_, client):
