@@ -36,8 +36,11 @@ from api.operator.schema import (
 from api.operator.standby.protocol import parse_standby_token
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.local.standby import read_standby_record
 from cluster.ports import is_loopback
 from cluster.text import human_bytes, human_seconds, plural
+
+_PLANNED_PROMOTION = "the primary will stop serving its clients, and this site will take over with all its changes"
 
 RESTART_TIMEOUT_S = 300.0
 _BANDWIDTH_HELP = "The bytes per second that the standby may fetch, such as 10MiB; 0 means no limit."
@@ -149,13 +152,20 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     The old primary stops serving first, so no write is lost. With --force, the changes that have not arrived are lost,
     and the old primary serves until this site can reach it.
     """
-    home = load_cluster_config(directory).home
+    config = load_cluster_config(directory)
+    home, record = config.home, read_standby_record(config.base)
+    resume = f"trilith resume --dir {shlex.quote(home)}"
+    if record is not None and record.stage != "following":  # an earlier command may have been interrupted
+        _wait_until_primary(home)
+        print_json({"is_done": True}) if as_json else click.echo("this site is the primary already")
+        print_message(f"if its background work is still paused, run: {resume}")
+        return
     found = _request_promotion(home, PromotionRequest(force, plan=True))
     if plan:
-        print_json(found) if as_json else _print_promoted_state(found)
+        print_json(found) if as_json else _print_promoted_state(found) if force else click.echo(_PLANNED_PROMOTION)
         return
     if not yes:
-        _print_promoted_state(found) if force else print_message("the primary will stop serving its clients")
+        _print_promoted_state(found) if force else print_message(_PLANNED_PROMOTION)
         confirm()
     while not (found := _request_promotion(home, PromotionRequest(force))).is_done:
         _print_promotion_progress(found)
@@ -166,9 +176,7 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     print_json(found) if as_json else click.echo("this site is the primary")
     if not found.has_fenced:
         print_message("warning: the old primary is not fenced, and serves clients if it runs; stop it if you can")
-    print_message(
-        f"point the clients to it. Background work is paused until you run: trilith resume --dir {shlex.quote(home)}"
-    )
+    print_message(f"point the clients to it. Background work is paused until you run: {resume}")
 
 
 def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
@@ -206,15 +214,19 @@ def _print_promoted_state(found: Promotion) -> None:
 
 def _wait_until_primary(directory: str) -> None:
     deadline = time.monotonic() + RESTART_TIMEOUT_S
-    while time.monotonic() < deadline:
+    role = ""
+    while role != "replaced" and time.monotonic() < deadline:
         # The port and the root key change with the restart.
         with (
             suppress(TrilithError, OSError),
             Client(find_connection_settings(directory, None, operator=True), attempts=1) as client,
         ):
-            if (facts := decode(client.call("GET", "/status"), StatusFacts)).role == "primary" and facts.ready:
+            facts = decode(client.call("GET", "/status"), StatusFacts)
+            if (role := facts.role) == "primary" and facts.ready:
                 return
         time.sleep(0.2)
+    if role == "replaced":
+        raise Refused("NotAStandby", "another site has replaced this one; make this site its standby first")
     raise Unavailable("NotReady", "the server has not come back; see its output. Its next start finishes the promotion")
 
 

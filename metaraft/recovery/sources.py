@@ -315,7 +315,7 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
 
 
 def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> Iterator[str]:
-    """Describe each command of a client or an operator by its type, and its bucket and key or its name.
+    """Describe each command of a client or an operator by its type, and by what it changes.
 
     Commands that a fenced cluster has refused are omitted. `is_fenced` is the state before the first entry.
     """
@@ -332,8 +332,17 @@ def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> It
         elif isinstance(command, standbys.RemoveStandby) and command.unfences:
             is_fenced = False
         elif not (is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0))):
-            path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
-            yield f"{type(command).__name__} {'/'.join(path) or getattr(command, 'name', '')}".rstrip()
+            yield f"{type(command).__name__} {_describe_subject(command)}".rstrip()
+
+
+def _describe_subject(command: object) -> str:
+    """Return the bucket and the key that a command changes, or else the names of its users, groups and the like."""
+    if path := [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]:
+        return "/".join(path)
+    fields = [getattr(command, name, "") for name in ("entity", "user", "group", "role", "name", "access_key")]
+    fields.append(getattr(getattr(command, "key", None), "user", ""))
+    names = (one if isinstance(one, str) else getattr(one, "name", "") for one in fields)
+    return " ".join(dict.fromkeys(filter(None, names)))
 
 
 def run_catching_damage[T](function: Callable[[], T], result: type[T]) -> T | str:

@@ -45,6 +45,11 @@ def replicas_of(server):
     return [one for drive in server.drives for one in replicas_below(drive.folder)]
 
 
+def bytes_of_other_programs(server):
+    """The least space that the layout leaves to other programs' files on a drive."""
+    return min(other for _, other in json.loads((server.folder / "layout.json").read_bytes())["sizes"].values())
+
+
 def promote_without_primary(first, second):
     first.running.stop()
     return second.run("standby", "promote", "--force", "--yes")
@@ -55,7 +60,9 @@ def test_a_planned_promotion_and_the_way_back_lose_nothing_and_send_only_the_dif
     first, second = start_pair(site, drives=drives, standby_drives=standby_drives)
     second.wait_ok(), first.wait_ok()
     bodies = store_objects(site)
+    assert "will take over with all its changes" in second.run("standby", "promote", "--plan")
     assert "has all its changes" in second.run("standby", "promote", "--yes")
+    assert "the primary already" in second.run("standby", "promote", "--yes")
     assert_objects(second.http, bodies)
     assert second.http.s3("PUT", "/files/copy", headers={"x-amz-copy-source": "/files/k3000000"}).status == 200
     assert [first.http.s3(method, "/files/k100").status for method in ("GET", "PUT")] == [503, 503]
@@ -68,9 +75,12 @@ def test_a_planned_promotion_and_the_way_back_lose_nothing_and_send_only_the_dif
     second.run("check", "--read")
 
     first.running.stop()
+    others = bytes_of_other_programs(first)
     add_standby(site, second, first, name="first")
     assert 500_000 < wait_until_caught_up(first)["received_bytes"] < 1_500_000
+    assert bytes_of_other_programs(first) == others > 0
     first.run("standby", "promote", "--yes")
+    assert "has replaced this one" in second.run("standby", "promote", "--yes", code=1)
     assert_objects(first.http, bodies)
     first.run("resume", "--yes")
     first.wait_ok(timeout_s=300)
@@ -83,6 +93,7 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     wait_until_caught_up(second)
     second.set_link(is_up=False)
     site.put("only-here")
+    first.run("user", "add", "late")
     first.running.stop()
     second.set_link(is_up=True)
     assert "--force" in second.run("standby", "promote", "--yes", code=5)
@@ -97,7 +108,7 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     first.run("backup", "add", site.new_drive("usb").folder / "saved", "--full")
     first.running.stop()
     add_standby(site, second, first, name="first")
-    first.running.wait_for("only this site has 1 change:\n  PutObject files/only-here\n")
+    first.running.wait_for("only this site has 2 changes:\n  PutObject files/only-here\n  AddUser late\n")
     assert first.running.process.wait() != 0
     first.command.append("--discard-newer")
     site.launch(first)

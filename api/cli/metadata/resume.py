@@ -50,6 +50,6 @@ def _describe_resume_plan(plan: ResumePlan) -> str:
     return "\n".join(
         [
             *lines,
-            "garbage collection will also delete all data on the disks that the restored metadata does not reference",
+            "garbage collection will also delete all data on the disks that the metadata does not reference",
         ]
     )

@@ -12,6 +12,7 @@ from itertools import islice
 import trio
 
 from api.runtime.workers.worker import Worker
+from cluster.errors import Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.commands import ReportKeyUse
@@ -53,7 +54,11 @@ class KeyUseReporter:
         if not self._uses or not self._meta.access_revision:  # members at feature level 1 do not store key uses
             return REPORT_INTERVAL_S
         batch = dict(islice(self._uses.items(), KEYS_MAX))
-        await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)
+        try:
+            await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)
+        except Unavailable as error:
+            if error.code != "NotPrimary":  # a site that its standby has replaced drops the uses
+                raise
         for access_key, use in batch.items():
             if self._uses[access_key] is use:
                 del self._uses[access_key]

@@ -32,14 +32,19 @@ from chunkd.store.layout import Layout, read_format, write_format
 from cluster.config import FILE_NAME, Config, MirrorConfig, load
 from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused, TrilithError
-from cluster.host_files import COPY_FILE, TOP_LEVEL_FILES
+from cluster.host_files import COPY_FILE, LAYOUT_FILE, TOP_LEVEL_FILES
 from cluster.identity import Credentials
 from cluster.local.api_processes import record_automatic_api_count
 from cluster.local.create import DRAFT_NAME, initialize_cluster
 from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_drives import measure_new_drive
-from cluster.local.server_layout import read_recorded_choices, record_first_layout, settings_for_redundancy
+from cluster.local.server_layout import (
+    decode_layout,
+    read_recorded_choices,
+    record_first_layout,
+    settings_for_redundancy,
+)
 from cluster.local.standby import (
     REUSED_FOLDER,
     TOKEN_VARIABLE,
@@ -51,7 +56,7 @@ from cluster.local.supervisor import RUN_NAME, acquire_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.mirror_folders import MIRRORS
-from cluster.planner.model import Choices
+from cluster.planner.model import Choices, Drive
 from cluster.planner.plan import plan_first_start
 from cluster.text import plural
 from metaraft.protocol.standbys import Predecessor
@@ -72,6 +77,7 @@ def prepare_standby_folders(
     changes that the primary lacks (NewerState). Raises Unavailable if the primary does not respond.
     """
     folders, first = spec.folders, spec.folder
+    print_message("contacting the primary")
     try:
         primary = trio.run(_identify_primary, token)
     except TrilithError as error:
@@ -210,12 +216,19 @@ def _set_aside(folder: Path) -> None:
                 _move(one, reused / one.name)
 
 
+def _measure_drive(folder: Path, folders: Sequence[Path]) -> Drive:
+    """Measure the drive of one of the folders. Its reused chunks do not count as the files of other programs."""
+    drive = measure_new_drive(folder)
+    if not (folder / REUSED_FOLDER / "disk").exists():
+        return drive
+    files = (file for one in folders if (file := one / SET_ASIDE / LAYOUT_FILE).exists())
+    sizes = (size for file in files for size in decode_layout(file.read_bytes()).sizes.values())
+    return replace(drive, other_bytes=min((other for total, other in sizes if total == drive.total_bytes), default=0))
+
+
 def _create_server(spec: HostSpec, key: Credentials | None, choices: Choices) -> Config:
     """Create the server with the planned layout, but with one member. A promoted server adds the other members."""
-    drives = [
-        replace(one, other_bytes=0) if Path(one.folder, REUSED_FOLDER, "disk").exists() else one
-        for one in map(measure_new_drive, spec.folders)
-    ]
+    drives = [_measure_drive(one, spec.folders) for one in spec.folders]
     plan = plan_first_start(drives, choices)
     if not (spec.folder / FILE_NAME).exists():
         stored = replace(
