@@ -93,7 +93,9 @@ class S3Client(Client):
         except Refused:
             node = xml.Node("Error")
         code = node.value("Code") or f"Http{response.status}"
-        path = target.partition("?")[0]
+        path, _, query = target.partition("?")
+        if code == "AccessDenied" and re.fullmatch(r"[\w-]+=?", query):  # a subresource has its own permission
+            path += f"?{query.removesuffix('=')}"
         reason = node.value("Message") or f"status {response.status}"
         message = f"{method} {path}: {reason}"
         detail = {"status": str(response.status), "method": method, "reason": reason}

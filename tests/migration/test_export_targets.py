@@ -63,6 +63,10 @@ def test_a_store_without_versions_gets_the_current_objects_and_the_count_covers_
     for sent in (3, 0):
         report = export(here, target.store, code=8)
         assert (report["sent"], report["present"], report["in_cluster"], report["errors"]) == (sent, 3, 4, {})
+    line = ("export", "s3", target.store.url)
+    assert "all current objects were copied" in exporting.run_command(here, *line, target=target.store).output
+    stranger = target.store._replace(key=(ACCESS, "wrong"))
+    assert "Invalid signature" in exporting.run_command(here, *line, target=stranger).output
     here.must("DELETE", "/photos/dog")
     assert export(here, target.store, "--delete", "--yes", code=8)["deleted"] == 1
     assert contents(read_bucket(target.store, "photos")) == {("cat", b"new")}

@@ -114,6 +114,8 @@ def s3(
     with _add_target_url_to_errors(target.endpoint), Export(access, target, options) as export:
         if plan or (delete and not yes):
             _print_export_plan(planned := export.plan(), deletes=delete, as_json=as_json)
+            if export.is_target_unknown:
+                print_message("only the export itself shows whether the target supports versioning, tags and settings")
             if plan:
                 is_incomplete = planned.failed.count or planned.left_out or planned.kept.count
                 raise SystemExit(CommandExit.INCOMPLETE if is_incomplete else CommandExit.OK)
@@ -158,9 +160,8 @@ def _add_target_url_to_errors(url: str) -> Iterator[None]:
             keys = (
                 "; TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY must be a key with all permissions on the target"
             )
-            error.message = (
-                f"the target {url}: {error.message.removesuffix('.')}{keys * (http_status_of(error) == '403')}"
-            )
+            message = error.message if error.message.startswith(url) else f"{url}: {error.message}"
+            error.message = f"the target {message.removesuffix('.')}{keys * (http_status_of(error) == '403')}"
         raise
 
 
@@ -246,7 +247,6 @@ def _print_export_result(export: Export, *, deletes: bool, as_json: bool) -> Non
     elif report.expiring:
         names = escape_for_terminal(", ".join(report.expiring))
         click.echo(f"do not switch to the target yet: its lifecycle rules can delete the exported objects in {names}")
-    elif report.is_complete and not count.surplus:
-        click.echo(
-            "all objects were copied; you can switch to the target if you do not need the items that were left out"
-        )
+    elif report.has_current_objects and not count.surplus:
+        copied = f"all {'current ' * bool(report.omitted)}objects were copied"
+        click.echo(f"{copied}; you can switch to the target if you do not need the items that were left out")

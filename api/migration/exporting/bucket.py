@@ -182,6 +182,7 @@ class BucketExport(TargetBucket):
             comparison = self._compare(here, comparison.kind, comparison.placement)
             counts, omitted, foreign_key = self._count_objects(comparison)
             report.count.add(counts)
+            report.omitted += omitted
             self._is_counted = True
             report.settings += [*comparison.notes, *settings.apply(foreign_key), *self._describe_left_out(omitted)]
             self._verify_public_access(here, comparison)

@@ -46,13 +46,21 @@ class Plan:
 class ExportReport(Report):
     """The counters of an export. `kept` lists the versions that `--delete` has not removed, and `weakened` lists the
     target's protections that the export has weakened. `expiring` lists the buckets in which the target keeps other
-    lifecycle rules that delete objects."""
+    lifecycle rules that delete objects. `omitted` counts the older versions and delete markers that a target without
+    versioning does not get."""
 
     def __init__(self) -> None:
         super().__init__()
         self.kept = ReportedItems()
         self.weakened: dict[str, str] = {}
         self.expiring: list[str] = []
+        self.omitted = 0
+
+    @property
+    def has_current_objects(self) -> bool:
+        """Whether all objects were copied, except for the `omitted` versions."""
+        has_failed = self.failed.count or self.conflicts.count
+        return not has_failed and self.count.present + self.omitted == self.count.source
 
     def add_note(self, line: str) -> None:
         """Report a difference that does not make the export incomplete, unless it is already reported."""

@@ -61,6 +61,7 @@ _TARGETS_UNKNOWN_MESSAGE = (
     "the bucket may be a replication target of this cluster; to rule that out, the export needs the operator port "
     "and the permission trilith:ReadTargets"
 )
+_DENIED_ADVICE = "; the key needs all permissions on the bucket. If another owner has taken its name, pass --rename"
 _WEAKER_DENY_MESSAGE = (
     "it is exported unchanged, but MinIO does not apply its Deny statements to object attributes or to version listings"
 )
@@ -126,6 +127,11 @@ class Export(contextlib.ExitStack):
     def target_matches_cluster(self) -> bool:
         """Whether `run` left the target with everything that this cluster has, and nothing else."""
         return self.report.is_complete and not self.report.not_copied and not self.report.count.surplus
+
+    @property
+    def is_target_unknown(self) -> bool:
+        """Whether the target is neither MinIO nor Trilith, so that only a run finds out which features it has."""
+        return self._store == "plain"
 
     def plan(self) -> Plan:
         """Compare both stores and return what an export would do, without changing anything. A later `run` weakens
@@ -304,9 +310,7 @@ class Export(contextlib.ExitStack):
             if is_fatal_for_import(error) and not self._is_isolated_failure_of_target(error):
                 raise
             is_of_target = (error.detail or {}).get("store") == "target"
-            advice = "; if the name is taken at the target, pass --rename" * (
-                is_of_target and error.code == "AccessDenied"
-            )
+            advice = _DENIED_ADVICE if is_of_target and error.code == "AccessDenied" else ""
             failed.add(name, f"{error.code}: {error.message.removesuffix('.')}{advice}")
 
     def _is_isolated_failure_of_target(self, error: TrilithError) -> bool:

@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from api.client.http import ATTEMPTS, http_status_of
-from api.client.s3 import S3Client, s3_path
+from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.runtime.http.content_check import CHECK_CONTENT
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
@@ -144,9 +144,9 @@ def list_buckets_with_dates(client: S3Client) -> Iterator[tuple[str, str]]:
             page = client.get_xml("/", query)
         except Refused as error:
             if http_status_of(error) == "403" and error.code == "AccessDenied":
-                message = (
-                    "the access key for the source is not allowed to list buckets; "
-                    "specify the bucket names after the URL"
+                message = (  # Garage also responds to a wrong signature with this code
+                    f"the access key cannot list buckets ({server_reason_of(error)}); "
+                    "if the key is correct, specify the bucket names after the URL"
                 )
                 raise Refused(error.code, message, detail=error.detail) from error
             raise
