@@ -139,7 +139,7 @@ def test_a_pod_of_any_user_takes_settings_and_keeps_a_volume_that_cannot_grow(na
     settings = '--set-literal=settings=copies = 1\n[s3]\nregion = "eu-west-1"'
     deploy(namespace, kubelet, values, settings, "--set=storage.size=200Gi")
     assert sizes(namespace) == ["200Gi", "100Gi"]
-    assert "data-trilith-0 keeps 100Gi" in kubelet.containers["job"].logs()
+    assert "data-trilith-0 stays at 100Gi" in kubelet.containers["job"].logs()
     pod = kubelet.containers[PODS[0]]
     assert pod.run("id", "-u") == "1000650000\n"
     assert "eu-west-1" in pod.run("cat", "/data/store/cluster.toml")
