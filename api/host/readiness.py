@@ -17,7 +17,7 @@ from cluster.local.hints import other_cluster_advice
 type StatusJson = dict[str, Any]
 """The decoded JSON response to `GET /status`."""
 
-_UNREGISTERED_MESSAGE = "disks and the default bucket are not registered yet"
+_UNREGISTERED_MESSAGE = "the cluster is not ready for objects yet"
 HOSTS_JOINING_MESSAGE = "not all hosts have joined yet; `trilith status` lists them"
 _FORK_MARKER = "has run on its own"
 _UNWRITABLE_CODES = ("DriveReadOnly", "DriveHangs")

@@ -20,7 +20,7 @@ def start_command(folder: Path) -> str:
     is_inner = folder.name == INNER_NAME
     quoted = shlex.quote(str(folder.parent if is_inner else folder))
     is_server = is_inner or is_server_folder(folder)
-    return f"`trilith server {quoted}`, with any additional folders," if is_server else f"`trilith up {quoted}`"
+    return f"`trilith server {quoted}`, with all its other folders," if is_server else f"`trilith up {quoted}`"
 
 
 def replace_disk_command(node: str, folder: str) -> str:

@@ -18,6 +18,7 @@ def describe_layout(server: Server) -> str:
     lines = [f"layout of {plural(len(server.drives), 'folder')}:"]
     for one in server.drives:
         kind = "SSD" if server.is_ssd(one) or one.spins is False else "HDD" if one.spins else ""
+        kind *= one.works  # the folder of an unmounted drive is on another drive
         lines.append(f"  {one.folder:{width}}  {human_bytes(one.size_bytes):>10}  {kind:3}  {_role(one)}")
     usable, scheme = human_bytes(usable_bytes_of_server(server)), server.default.describe()
     lines += [f"  usable: about {usable} in total, with {scheme}", f"  {describe_protection(server)}"]

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import socket
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -82,6 +83,16 @@ def test_a_site_moves_to_its_standby_and_back_and_the_second_copy_has_only_the_d
     assert 1_000_000 < follow(site, second, first, certificate_option(site, first)) < 2_000_000
     promote(first, [second], bodies)
     first.run("check", "--read")
+
+
+def test_a_server_stops_quietly_while_it_waits_for_its_primary(site):
+    standby = site.new_server(is_alone=True)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        site.start()
+        token = site.run("standby", "add", "other", f"--origin=http://127.0.0.1:{silent.getsockname()[1]}").stdout
+        running = standby.begin("server", standby.new_drive("standby").folder, f"--standby={token.strip()}")
+        with silent.accept()[0]:
+            assert (running.stop(), running.said.strip()) == (0, "contacting the primary")
 
 
 def start_local_standby(site, primary):

@@ -15,6 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import trio
+
 from api.client.endpoint import cluster_directory
 from api.client.terminal import print_message
 from api.host.first_start import create_cluster_in_locked_folders, validate_root_key
@@ -330,7 +332,13 @@ def _take_over_minio_data(
 def _exit_at_sigterm() -> None:
     """Install a handler that exits on SIGTERM. The first process of a container ignores SIGTERM unless it has a
     handler. The supervisor later installs its own."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+
+    def exit_now(*_: object) -> None:
+        if trio.lowlevel.in_trio_run():  # trio does not survive an exception from a signal handler
+            os._exit(0)
+        sys.exit()
+
+    signal.signal(signal.SIGTERM, exit_now)
 
 
 def _default_folder() -> str:
@@ -387,6 +395,7 @@ def _create_cluster(
         refuse_minio_data(folders)  # checked again, in case a drive responded too slowly the first time
         refuse_unmounted_drives(folders, choices.metadata_drive)
         plan = plan_first_start([*map(measure_new_drive, folders)], choices)
+        print_message("creating a new server, because the folders contain none")
     if spec.copies:
         with_objects = sum(one.has_objects for one in plan.after.drives)
         check_redundancy_meets_parity(min(choices.parity, with_objects // 2), spec.copies, "")

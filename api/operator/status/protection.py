@@ -164,11 +164,12 @@ async def _report_buckets_with_few_copies(
     is_default_chosen = not config.coded and not server.has_automatic_redundancy(config)
     # With several hosts, `_recommend_three_copies` covers the buckets with two copies.
     for copies in range(1, allowed if hosts == 1 else 2):
-        if is_default_chosen and copies == config.copies:
+        # The planner chooses two copies for unequal drives, and reports a better layout when there is one.
+        if copies == config.copies and (is_default_chosen or (copies == 2 and not config.coded)):
             continue
         if names := await _find_buckets_without_chosen_scheme(survey, buckets.get(Replicated(copies), ())):
             has = f"{plural(copies, 'copy', 'copies')}, although there are drives for {allowed}"
-            text = f"some buckets have only {has}: {join_names(names)}. To keep that number, set it for the bucket"
+            text = f"some buckets have only {has}: {join_names(names)}. Choose a number for each of them"
             # Two hosts keep one copy by default, because with two copies the loss of either host stops all writes.
             severity: Severity = "degraded" if copies == 1 and hosts != 2 else "advice"
             report.add(severity, text, "bucket", "set", names[0], "--copies", str(allowed))

@@ -34,7 +34,7 @@ def facts(*down, leader="meta-1", ready=True, blocked="", disk="ok"):
         (facts(), ALL, [], None),
         (facts("meta-2", "chunk-1"), ALL, [], "chunk-1, meta-2 not up"),
         (facts(leader=None), ALL, [], "no leader yet"),
-        (facts(ready=False), ALL, ["steward-1"], "disks and the default bucket are not registered yet"),
+        (facts(ready=False), ALL, ["steward-1"], "the cluster is not ready for objects yet"),
         (facts("meta-2"), ALL, ["meta-2"], None),
         (facts("meta-2", leader=None), ALL, ["meta-2"], "no leader yet"),
         (facts("meta-2", "meta-3"), ALL, ["meta-2"], "meta-3 not up"),

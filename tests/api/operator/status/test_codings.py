@@ -1,5 +1,6 @@
 """What `trilith status` says about erasure-coded buckets."""
 
+import time
 from itertools import islice
 from unittest.mock import MagicMock
 
@@ -69,3 +70,18 @@ def test_less_free_space_for_coded_objects_than_for_copies_is_explained(coded_by
     facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
     _, line = islice(_capacity_and_fault_tolerance_lines(facts), 2)
     assert line.endswith("but need free space on 4 disks at the same time") == (coded_bytes < 1000)
+
+
+@pytest.mark.simulated
+def test_the_two_copies_that_a_server_chose_for_unequal_drives_cause_no_advice():
+    site = Site()
+    site.servers = [server := site.new_server(drives=0, is_alone=True)]
+    server.drives = [server.new_drive(name, gib) for name, gib in (("a", 800), ("b", 400), ("c", 400))]
+    server.command = ["server", *(drive.folder for drive in server.drives), "--console-address=:9001"]
+    site.launch(server)
+    site.wait_ok()
+    assert site.http.s3("PUT", "/files").status == 200
+    time.sleep(60)
+    facts = site.status()
+    assert facts["bucket_copies"] == [2]
+    assert "some buckets have only" not in str(facts)
