@@ -261,5 +261,5 @@ def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number
         ):
             block_until(lambda: record().running)
             process.send_signal(number)
-            assert "Run the same command again to continue" in process.communicate()[1]
+            assert "Run the same command again to resume" in process.communicate()[1]
         assert (process.returncode, record().running, record().failed.code) == (130, None, "Interrupted")
