@@ -116,7 +116,7 @@ def test_a_joining_host_gets_no_command_and_a_slow_link_is_told_from_a_slow_driv
         site.put(number, 10)
         time.sleep(0.5)
     drive, link = advice()
-    assert "a member needs an SSD" in drive
+    assert "can slow all writes; it is overloaded or failing" in drive
     assert f"to {site.servers[2].host.address} is slow" in link
 
 
