@@ -84,7 +84,7 @@ def test_no_two_users_get_the_same_name(slapd):
         ("(|(uid=%s)(mail=%s))", "bob@example.com", "bob"),
     ):
         assert directory_of(slapd, user_filter=user_filter).find(login).name == name
-    with pytest.raises(Refused, match="the same sn"):
+    with pytest.raises(Refused, match="the same value of sn"):
         directory_of(slapd, user_filter="(|(sn=%s)(uid=%s))").find("ann")
     ldap = slapd.config(user_filter="(mail=%s@example.com)")
     like_minio = Directory(Config(format=1, cluster_id="", ldap=ldap, s3=S3Config(like_minio=True)))
