@@ -31,6 +31,8 @@ def adapt_minio_statement_to_s3(given: Json, bucket: str) -> Json:
     """Return a statement without the parts that MinIO accepts and S3 refuses. The result allows no more than the
     original."""
     statement, actions, resources = dict(given), as_list(given.get("Action")), as_list(given.get("Resource"))
+    if given.get("NotResource") and not resources:  # MinIO adds an empty Resource to such a statement
+        statement.pop("Resource", None)
     if (own := [one for resource in resources for one in _restrict_resource_to_bucket(resource, bucket)]) != resources:
         statement["Resource"] = own
     # Keep a Deny of an action in `PARTIAL_ACTIONS` (MinIO actions that cover only some requests of an S3 action), so

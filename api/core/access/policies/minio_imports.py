@@ -164,6 +164,8 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
         if "s3:ListBucket" in matched and "s3:ListBucketVersions" not in matched:
             yield "a Deny of listing also covers the listing of versions"
         return
+    if statement.get("NotResource"):
+        yield "NotResource allows the other resources here, but nothing in MinIO's releases of 2024"
     for part, action in PARTIAL_ACTIONS.items():
         if action in matched and part not in match_minio_actions(actions):
             yield f"{action} also allows {part} here"

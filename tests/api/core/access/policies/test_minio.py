@@ -210,6 +210,15 @@ def test_a_statement_of_a_bucket_that_is_idle_in_minio_stays_idle(idle):
     assert not document or allowed(user(), bucket_with(document)) == allowed(Caller(), bucket_with(document)) == set()
 
 
+@pytest.mark.parametrize(("spared", "public"), [("x-logs/bob/*", {"get"}), ("x-logs/ann/*", set())])
+def test_a_bucket_policy_with_not_resource_is_accepted_as_minio_returns_it(spared, public):
+    given = text(rule("s3:GetObject", Principal={"AWS": ["*"]}, Resource=[], NotResource=[ARN + spared]))
+    document, lines = import_bucket_policy(given, "x-logs")
+    for stored in (document, adapt_minio_policy_to_s3(given, "x-logs")):
+        assert allowed(Caller(), bucket_with(stored)) - {"other"} == public
+    assert "NotResource allows the other resources here" in " ".join(lines)
+
+
 def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
     given = text(rule("s3:GetObject", "x-logs/*", Principal={"AWS": ["*"]}))
     document, lines = import_bucket_policy(given, "x-logs")
