@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import time
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -217,13 +218,15 @@ def test_a_stopped_api_and_too_many_connections_raise_alerts(cluster: LocalClust
     with stopped(cluster, "api-2"):
         prometheus.wait_for('ALERTS{alertname="TrilithApiDown", process="api-2", alertstate="firing"}')
         cluster.set_limits(connections_per_address_max=8)
-    where = urlsplit(cluster.access().endpoint)
+    where = urlsplit((access := cluster.access()).endpoint)
+    key = b64encode(f"{access.access_key}:{access.secret_key}".encode())
+    head = b"PUT /objects/slow HTTP/1.1\r\nHost: a\r\nAuthorization: Basic %b\r\nContent-Length: 9\r\n\r\n" % key
 
-    def connect() -> None:
+    def connect() -> None:  # an idle connection would be closed for the next one, so each begins an upload
         with ExitStack() as stack:
             for _ in range(64):
                 client = stack.enter_context(socket.create_connection((where.hostname, where.port)))
-                client.sendall(b"GET / HTTP/1.1\r\n")
+                client.sendall(head)
             time.sleep(1)
 
     wait_firing(prometheus, "Overloaded", cause=connect)

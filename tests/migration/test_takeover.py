@@ -218,7 +218,7 @@ MOMENTS = (
     (r"PUT /secret\?", 1),
     ("DELETE /suspended/", 2),
     ("PUT /versions/null-between", 3),
-    (r"GET /versions\?uploads", 1),
+    (r"PUT /versions/ => GET /versions\?", 1),
     (r"rename.*cluster\.toml'", 1),
     (r"rename.*cluster\.copy", 1),
     (r"rename.*endpoints", 1),
