@@ -151,6 +151,7 @@ def test_a_running_minio_is_noticed_and_what_cannot_be_carried_over_stays(tmp_pa
         assert old.ready().must("GET", "/files/described").headers["x-minio-meta-kind"] == "own"
 
 
+@pytest.mark.sample("2-options0", rest="soak")
 @pytest.mark.parametrize(("count", "options"), [(2, ()), (4, ("--copies=3",))])
 def test_an_unfinished_copy_goes_on_as_a_move_and_a_drive_may_fail(tmp_path, count, options):
     folders = [tmp_path / f"d{number}" for number in range(count)]

@@ -212,7 +212,6 @@ class SmallVolume:
     "1-reading an encrypted object back",
     "1-after a failed upload",
     "1-removing the versions around a damaged one",
-    "4-copying an encrypted object",
     rest="soak",
 )
 @pytest.mark.parametrize("point", KILL_POINTS)

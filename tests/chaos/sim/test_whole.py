@@ -53,8 +53,8 @@ def test_three_hosts_survive_the_loss_of_all_power():
 
 @pytest.mark.parametrize(
     ("length", "seed"),
-    [pytest.param("weeks", seed, marks=pytest.mark.long) for seed in (0, 1)]
-    + [pytest.param("year", seed, marks=pytest.mark.soak) for seed in (2, 3)],
+    [pytest.param("weeks", 0, marks=pytest.mark.long)]
+    + [pytest.param(*case, marks=pytest.mark.soak) for case in (("weeks", 1), ("year", 2), ("year", 3))],
 )
 def test_a_server_that_is_off_each_night_needs_no_command(length, seed):
     ((request, result),) = simulate([SeedRequest(seed, choices=(length,))])

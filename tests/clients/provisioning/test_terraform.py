@@ -35,6 +35,7 @@ def test_terraform_sets_transitions_without_drift(programs, store):
     change_classes("remove")
 
 
+@pytest.mark.sample("rights", rest="soak")
 @pytest.mark.parametrize("lacking", ["account", "rights"])
 def test_terraform_tags_a_bucket_without_s3_control(programs, store, lacking):
     if lacking == "rights":

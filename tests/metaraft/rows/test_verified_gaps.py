@@ -122,7 +122,7 @@ def test_a_writer_that_remembers_gaps_agrees_with_rows_in_memory(file, seed):
     "sizes",
     [
         pytest.param((3000, 100, 0), marks=pytest.mark.slow, id="small"),
-        pytest.param((131_000, 2000, 200), marks=pytest.mark.long, id="100-MB"),
+        pytest.param((131_000, 2000, 200), marks=pytest.mark.soak, id="100-MB"),
     ],
 )
 def test_a_flipped_bit_in_the_structure_of_a_page_gives_no_wrong_answer(tmp_path, sizes):
