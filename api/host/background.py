@@ -40,11 +40,13 @@ from cluster.local.supervisor import (
     STOP_FORCED,
     already_running_error,
     remove_new_folders_on_failure,
+    supervisor_pid,
 )
 from cluster.process import ExternalProcess, find_process_by_pid_file, read_pid
 from cluster.work_folder import has_running_supervisor, persistent_cluster_folder, work_folder_if_running
 
 _STATUS_TIMEOUT_S = 10.0  # how long `trilith down` waits for the cluster status
+_LOCK_RELEASE_S = 2.0  # how long the threads of a killed supervisor may still hold its lock
 _UNKNOWN_IMPACT_WARNING = "it is not known whether the cluster can keep working without this host"
 
 
@@ -57,8 +59,11 @@ def start_supervisor_detached(spec: HostSpec) -> None:
     folder = spec.folder
     spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
     # Refuse now, before the output file of a running supervisor is overwritten.
-    if has_running_supervisor(work_folder_if_running(folder)):
-        raise already_running_error(folder)
+    deadline = time.monotonic() + _LOCK_RELEASE_S
+    while has_running_supervisor(work_folder_if_running(folder)):
+        if supervisor_pid(folder) is not None or time.monotonic() > deadline:
+            raise already_running_error(folder)
+        time.sleep(0.02)
     with remove_new_folders_on_failure(folder):
         _start_supervisor_and_wait(spec)
 

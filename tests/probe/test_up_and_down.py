@@ -3,6 +3,7 @@
 The name of the small cluster's folder is too long for Unix sockets, so its sockets are in the temporary folder.
 """
 
+import fcntl
 import json
 import os
 import re
@@ -11,6 +12,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,6 +24,7 @@ from cluster.config import FILE_NAME, dump
 from cluster.identity import make_ca, make_node_certificate
 from cluster.ports import free_loopback_ports
 from cluster.process import process_start_time
+from cluster.work_folder import LOCK_FILE
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
 from tests.seeded import random_bytes
@@ -83,6 +86,15 @@ def test_all_nodes_end_with_a_killed_supervisor_and_the_next_one_waits_for_them(
     assert len(pids_of(small)) == 5
     assert small.access().endpoint != old
     assert get(small, "killed") == b"kept"
+
+
+def test_a_start_waits_for_a_lock_that_outlives_its_supervisor(small: LocalCluster) -> None:
+    small.down()
+    with (small.folder / "run" / LOCK_FILE).open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        (timer := threading.Timer(1.5, fcntl.flock, (lock, fcntl.LOCK_UN))).start()
+        small.up()
+        timer.join()
 
 
 def test_a_killed_node_is_restarted(small: LocalCluster) -> None:
