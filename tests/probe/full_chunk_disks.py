@@ -109,7 +109,7 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     report.refused_put = put("more").status
     report.refused_put_s = time.monotonic() - began
     upload = http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
-    report.refused_part = http("PUT", f"/buckets/default/uploads/{upload}/parts/1?key=parts", bytes(6 * MIB)).status
+    report.refused_part = http("PUT", f"/buckets/default/uploads/{upload}/parts/1?key=parts", content("part")).status
     report.read = http("GET", "/objects/one").status
     report.listed = http("GET", "/objects?limit=10").status
     report.copied = http("PUT", "/objects/copy", b"", X_Copy_Source="default/one").status
