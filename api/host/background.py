@@ -59,13 +59,20 @@ def start_supervisor_detached(spec: HostSpec) -> None:
     folder = spec.folder
     spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
     # Refuse now, before the output file of a running supervisor is overwritten.
+    if _is_running(folder):
+        raise already_running_error(folder)
+    with remove_new_folders_on_failure(folder):
+        _start_supervisor_and_wait(spec)
+
+
+def _is_running(folder: Path) -> bool:
+    """Return whether a supervisor has the folder's lock. Waits for the lock of a supervisor that was just killed."""
     deadline = time.monotonic() + _LOCK_RELEASE_S
     while has_running_supervisor(work_folder_if_running(folder)):
         if supervisor_pid(folder) is not None or time.monotonic() > deadline:
-            raise already_running_error(folder)
+            return True
         time.sleep(0.02)
-    with remove_new_folders_on_failure(folder):
-        _start_supervisor_and_wait(spec)
+    return False
 
 
 def _start_supervisor_and_wait(spec: HostSpec) -> None:
@@ -157,7 +164,7 @@ def refuse_if_cluster_running(folder: Path) -> None:
     Raises Refused (AlreadyRunning) otherwise, with a message that points to the command that adds a disk to a running
     cluster.
     """
-    if has_running_supervisor(work_folder_if_running(folder)):
+    if _is_running(folder):
         error = already_running_error(folder)
         raise Refused(error.code, f"{error.message}; to add a disk to a running cluster, use `trilith disk add`")
 
