@@ -17,7 +17,6 @@ from math import inf
 from pathlib import Path
 
 import trio
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from cluster.config import Config
 from cluster.errors import Unavailable
@@ -90,6 +89,9 @@ class Spool:
     """A queue of `size` bytes that is first filled and then emptied. `waited_s` is the time between the appends."""
 
     def __init__(self, folder: SpoolFolder) -> None:
+        # Imported lazily to save memory in processes that never spool.
+        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
         self.size = 0
         self.waited_s = 0.0
         self._appended_at = trio.current_time()

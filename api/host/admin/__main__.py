@@ -18,6 +18,7 @@ from api.runtime.workers.tasks import CancelDriveChange, PrepareMember, Reshape,
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.supervisor import wait_until_host_files_saved
+from metaraft.protocol.commands.backups import SetBackupSchedule
 
 
 def main(folder: Path, task: Task) -> None:
@@ -30,7 +31,7 @@ def main(folder: Path, task: Task) -> None:
         elif isinstance(task, CancelDriveChange):
             cancel_reported_change(config, task.change)
         elif isinstance(task, ScheduleBackup):
-            command = task.command
+            command = msgspec.json.decode(task.command, type=SetBackupSchedule)
             run_with_admin(config, lambda admin: admin.meta.commit(command), quiet=True)
         elif isinstance(config.node_named(task.name), MemberConfig):
             require_space_on_new_drive(config, task.name)

@@ -89,7 +89,8 @@ async def change_schedule(admin: Admin, request: BackupOptions) -> None:
     if (await _find_record(admin, request.destination)).schedule is None:
         await _require_recorded_backup(admin, request.destination)
     schedule = BackupSchedule(request.every_s, request.keep) if request.every_s else None
-    await run_task_in_subprocess(admin.config, ScheduleBackup(SetBackupSchedule(request.destination, schedule)))
+    command = msgspec.json.encode(SetBackupSchedule(request.destination, schedule))
+    await run_task_in_subprocess(admin.config, ScheduleBackup(msgspec.Raw(command)))
 
 
 async def list_saved_runs(admin: Admin, lock: trio.Lock, request: BackupDestination) -> SavedRuns:

@@ -10,7 +10,6 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Unavailable, WireError, error_from_wire
-from metaraft.protocol.commands.backups import SetBackupSchedule
 
 
 class ReplaceNode(msgspec.Struct, frozen=True, tag="replace_node"):
@@ -40,9 +39,12 @@ class CancelDriveChange(msgspec.Struct, frozen=True, tag="cancel_drive_change"):
 
 
 class ScheduleBackup(msgspec.Struct, frozen=True, tag="schedule_backup"):
-    """Set or remove a backup schedule. The members accept that from an operator, but not from an API process."""
+    """Set or remove a backup schedule. The members accept that from an operator, but not from an API process.
 
-    command: SetBackupSchedule
+    `command` is a `SetBackupSchedule` as JSON, so that the supervisor need not import the metadata protocol.
+    """
+
+    command: msgspec.Raw
 
 
 type Task = ReplaceNode | PrepareMember | Reshape | CancelDriveChange | ScheduleBackup
