@@ -31,6 +31,7 @@ _LONGEST = (
     *(f"tests/probe/test_{name}.py" for name in ("server_folders", "recovery", "encryption", "salvage")),
     "tests/metaraft/server/test_member_processes.py",
     "tests/metaraft/direct/test_reader.py",
+    "tests/test_large_pages.py",
     "tests/laptop",
     "tests/probe",
     "tests/chaos/sim",

@@ -287,7 +287,7 @@ async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_con
         command = [sys.executable, "-P", "-m", "api.cli.main", "member", "replace", "meta-3", "--dir", config.base]
         done = await trio.run_process(command, stdin=b"", check=False, capture_stderr=True)
         assert done.returncode == 1
-        assert b"lost, or on another host? Then run this there, or use --other-host" in done.stderr
+        assert b"on another host. In the latter case, run this command there, or use --other-host" in done.stderr
         assert b"NotConfirmed" in done.stderr
         assert read_replacement_plan(config, cluster.node) is None
         assert (await cluster.assignments())[3].incarnation == cluster.node.incarnation

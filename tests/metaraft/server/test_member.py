@@ -206,7 +206,6 @@ class Short:
     "short",
     [
         Short("NoSpace", {"free_bytes_min": 1 << 60}),
-        Short("NoSpace", {"free_percent_min": 100.1}),
         Short("LogFull", {"log_bytes_max": 1}),
     ],
 )
@@ -222,6 +221,13 @@ async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are
         assert passed.value.code == "NoSuchBucket"
         statuses = await client.status()
         assert short.code in {status.refusal for status in statuses}
+
+
+@pytest.mark.exhaustive
+async def test_below_the_percentage_a_member_reports_the_shortage_and_takes_small_commands() -> None:
+    async with running_members(limits=msgspec.structs.replace(SMALL, free_percent_min=100.1)) as (_, client):
+        await client.commit(new_bucket("a"), deadline=soon())
+        assert "NoSpace" in {status.refusal for status in await client.status()}
 
 
 def fill(member, patch):

@@ -410,7 +410,7 @@ async def test_the_operator_port_opens_only_recorded_destinations(tmp_path):
         await site.assert_readable("in/a")
         site.folder.rename(tmp_path / "other")
         for folder, refusal in (
-            (site.folder, "console of that host"),
+            (site.folder, "this host has no backup in"),
             (tmp_path / "other", "no record of a full backup"),
         ):
             with pytest.raises(Refused, match=refusal):

@@ -166,7 +166,7 @@ async def test_a_run_waits_for_a_living_run_and_replaces_a_killed_one(tmp_path, 
             async def work(first):
                 nursery.start_soon(site.add)
                 await until(lambda: len(looks) > 1)
-                await first.confirm()
+                await first.confirm_chunks_protected_from_gc()
 
             await runs.run_recorded_backup(meta, str(tmp_path), work, full=True)
         monkeypatch.setattr(runs, "PROGRESS_REPORT_INTERVAL_S", 0.02)
@@ -198,7 +198,7 @@ async def test_saving_and_reading_the_metadata_count_as_steps_of_a_run(tmp_path,
     async with running_site(tmp_path) as site:
         await site.put("a")
         await site.add()
-    assert {*callers} == {("referenced", True), ("finish", True), ("check_bytes", True)}
+    assert {*callers} == {("referenced_chunks", True), ("finalize_backup_file", True), ("verify_database_hash", True)}
 
 
 @pytest.mark.exhaustive

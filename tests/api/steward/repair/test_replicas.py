@@ -33,7 +33,7 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
             await no_status()
 
         monkeypatch.setattr(hung, "status", no_status)
-        for method in ("have", "copy_from"):
+        for method in ("has_chunks", "copy_from"):
             monkeypatch.setattr(hung, method, no_response)
         await until(lambda: o.disks.nodes.status()[0].silent)
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
