@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.folders import short_folder
+
 pytestmark = pytest.mark.exhaustive
 
 ROOT = Path(__file__).parents[1]
@@ -30,4 +32,5 @@ def test_the_tests_of_the_gate_pass(tmp_path, tests):
     options = {"cwd": ROOT, "env": os.environ | {"LD_PRELOAD": str(library)}, "text": True}
     assert subprocess.check_output([sys.executable, "-c", PRINT_SIZES, tmp_path], **options) == "16384 16384\n"
     line = [sys.executable, "-m", "pytest", "--part=quick", "--part=slow", "--tb=short", "--show-capture=no"]
-    subprocess.run([*line, "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tests", tests], check=True, **options)
+    with short_folder() as folder:  # the paths of sockets have a limit
+        subprocess.run([*line, "-p", "no:cacheprovider", f"--basetemp={folder}/t", tests], check=True, **options)

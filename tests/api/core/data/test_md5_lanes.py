@@ -197,7 +197,8 @@ def test_the_c_code_passes_the_address_and_undefined_behavior_sanitizers(tmp_pat
     script = f"""
 import sys
 sys.path.insert(0, {str(tmp_path)!r})
-import _md5_lanes
+import _md5_lanes, hypothesis, tests.examples
+hypothesis.settings.load_profile("thorough")
 import {__name__} as tests
 tests.test_each_instruction_set_agrees_with_hashlib(_md5_lanes)
 tests.test_the_module_refuses_wrong_arguments(_md5_lanes)
