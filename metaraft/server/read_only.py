@@ -37,6 +37,7 @@ from metaraft.protocol.addresses import config_with_membership, dial_address, li
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberStatus, Method, decode_status, encode
+from metaraft.protocol.standbys import StandbyContacts
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.rows.lmdb import DATA_FILE, open_file_read_only, translate_lmdb_errors
 from metaraft.rows.tree import Tree
@@ -147,7 +148,7 @@ class ReadOnlyMember:
         Raises, in exception groups, DiskFailed if the drive cannot be read, and UnknownMeaning if a later release wrote
         the log.
         """
-        config = self._config
+        config, started = self._config, trio.current_time()
         service = Service(
             SERVICE,
             handlers={
@@ -161,7 +162,10 @@ class ReadOnlyMember:
                 Method.INDEX: partial(self._handle_read, None),
                 Method.READ_AT: lambda _request, reply: reply.ok(b""),
                 **dict.fromkeys((Method.COMMIT, Method.CHANGE, Method.MOVE_LEADER), self._refuse_command),
-                Method.SCRUB_MIRROR: lambda _request, reply: reply.error(self.refusal),
+                **dict.fromkeys((Method.SCRUB_MIRROR, Method.STANDBY), lambda _, reply: reply.error(self.refusal)),
+                Method.STANDBY_CONTACTS: lambda _request, reply: reply.ok(
+                    encode(StandbyContacts(trio.current_time() - started, {}))
+                ),
             },
             one_way=dict.fromkeys((Method.RAFT, Method.NOTE, Method.REPORT, Method.INTRODUCE), lambda _request: None),
             transfers={Method.BACKUP: self._backups.handle_backup_request},

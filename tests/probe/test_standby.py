@@ -1,5 +1,6 @@
 """A standby site from its token to its promotion and back, in the simulator."""
 
+import errno
 import json
 import re
 import shutil
@@ -18,6 +19,8 @@ from api.operator.standby.protocol import CREDENTIAL, Fence, Hello, parse_standb
 from chaos.sim.machine.programs import boot
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.messages import encode
+from metaraft.server import unwritable
+from metaraft.server.member import Member
 from tests.driver import Http
 from tests.driver.commands import wait
 from tests.driver.standbys import (
@@ -318,6 +321,18 @@ def test_a_primary_serves_again_if_its_operator_gives_up_the_promoted_standby(si
     first.run("standby", "remove", "second", "--force")
     first.wait_ok()
     site.put("k")
+
+
+def test_a_primary_that_starts_with_a_read_only_member_serves_reads_and_refuses_writes(site):
+    def refuse(*_, **__):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    first, _ = start_pair(site)
+    bodies = store_objects(site)
+    with site.stopped():
+        Member.__init__, unwritable._try_write = refuse, lambda *_: OSError(errno.EROFS, "Read-only file system")
+    assert wait(lambda: first.http.s3("PUT", "/files/new"), retried=OSError).status == 503
+    assert_objects(first.http, bodies)
 
 
 def test_two_promotions_at_once_both_succeed(site):
