@@ -115,8 +115,8 @@ def test_a_joining_host_gets_no_command_and_a_slow_link_is_told_from_a_slow_driv
     for number in range(80):
         site.put(number, 10)
         time.sleep(0.5)
-    drive, link = advice()
-    assert "can slow all writes; it is overloaded or failing" in drive
+    link, drive = advice()
+    assert drive.startswith("the drive of meta-2 needs")
     assert f"to {site.servers[2].host.address} is slow" in link
 
 
