@@ -50,6 +50,7 @@ async def until_full(o):
     await until(lambda: all(one.status.state == "full" for one in o.disks.nodes.status()))
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("refused", ["request", "chunk", "commit"])
 async def test_a_refused_write_waits_for_the_space_of_an_overwritten_object(tmp_path, refused):
     async def refuse():
@@ -71,6 +72,7 @@ async def test_a_refused_write_waits_for_the_space_of_an_overwritten_object(tmp_
         await until(lambda: old not in replicas(o))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("scheme", [Replicated(3), ErasureCoded(2, 1)])
 async def test_a_write_gets_the_space_of_an_upload_that_was_too_large(tmp_path, scheme):
     async with collecting(tmp_path) as (o, _):
@@ -102,6 +104,7 @@ async def test_full_disks_take_small_writes_and_wait_only_for_garbage(tmp_path, 
             await delete(o, "index")
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("scheme", [Replicated(3), ErasureCoded(2, 1)])
 async def test_a_running_download_keeps_its_chunks_and_no_others(tmp_path, scheme):
     async with collecting(tmp_path, has_steward=False) as (o, s):

@@ -14,6 +14,7 @@ from cluster.limits import Timings
 DAY_S = 86_400
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("scenario", scenarios.SCENARIOS)
 def test_a_scenario_violates_nothing(scenario):
     assert scenarios.simulate(0, scenario=scenario).broken == ""

@@ -43,7 +43,7 @@ def test_a_server_survives_power_cuts_and_a_seed_repeats_exactly():
     assert first.digest == again.digest
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_three_hosts_survive_the_loss_of_all_power():
     request = SeedRequest(1001, seconds=3, choices=(THREE_HOSTS, "blackout"))
     ((_, result),) = simulate([request])

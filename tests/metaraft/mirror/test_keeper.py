@@ -281,6 +281,7 @@ async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, mon
         assert await host.mirrored() == mirror
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["fails", "fills", "is drained", "leaves", "is adopted"])
 async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):

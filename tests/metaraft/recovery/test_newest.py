@@ -55,6 +55,7 @@ def test_the_long_log_of_a_deposed_leader_loses_to_a_later_term(config):
     assert rebuilt(config, deposed, later)[0].set_hash == wanted
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["row", "cut", "missing", "quarantined"])
 def test_the_journal_of_a_member_with_a_damaged_database_extends_a_backup(config, damage):

@@ -157,6 +157,7 @@ def test_a_file_without_any_row_gives_no_empty_cluster(history, tmp_path):
         salvaged(history, tmp_path, len(history.log), member=bytes(10 * PAGE))
 
 
+@pytest.mark.exhaustive
 def test_one_damaged_object_costs_that_object_and_memory_does_not_grow(history, tmp_path, monkeypatch):
     monkeypatch.setattr(draft, "_TRANSACTION_BYTES", 100 * PAGE)
     monkeypatch.setattr("metaraft.recovery.newest.MIB", PAGE)

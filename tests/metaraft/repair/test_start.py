@@ -164,7 +164,7 @@ def test_a_full_drive_delays_only_the_start_that_needs_repair(monkeypatch, tmp_p
             started(history.root)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_an_interrupted_repair_is_completed(monkeypatch):
     def interrupt(_folder):
         if not next(left):
@@ -219,7 +219,7 @@ def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, c
             assert found in [history.hashes[index] for index in range(began, history.index + 1)], seed
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_snapshots_of_three_drives_from_different_times_give_all_members_the_newest_state():
     with history_of(3) as history:
         early = history.files()

@@ -79,6 +79,7 @@ async def assert_no_leader(client):
         await client.commit(new_bucket("never"), deadline=soon(6))
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     "fork",
     [

@@ -15,7 +15,7 @@ from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_versions_keep_their_content_through_each_kind_of_rewrite():
     async with running_cluster(stewards=1, limits=SMALL_PARTS) as cluster:
         site, contents = Compressing(cluster), {"text": MIXED, "noise": NOISE, "inline": b"x" * 99, "empty": b""}

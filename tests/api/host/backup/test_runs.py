@@ -119,6 +119,7 @@ async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack
         assert not any(record.good for record in (await ask(site, ListBackups())).records)
 
 
+@pytest.mark.exhaustive
 async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_path, monkeypatch):
     monkeypatch.setattr("api.host.admin.check.compare_counters", lambda _config: None)  # it starts a process
     async with running_site(tmp_path) as site:

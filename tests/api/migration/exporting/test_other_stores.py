@@ -66,6 +66,7 @@ def follow_changes(run, here, there, facts):
     assert run()["equal"] == 5
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_ids", [True, False])
 async def test_a_store_gets_the_versions_and_settings_and_loses_what_was_removed(keeps_ids):

@@ -28,6 +28,7 @@ async def between(test, old, new):
             )
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(("old", "new"), [(True, False), (True, True), (False, False)])
 async def test_browsers_keep_their_access_and_leading_slashes_are_named(old, new):
     def test(_there, here, imported):

@@ -52,7 +52,7 @@ async def test_a_new_folder_must_exist_outside_the_cluster_and_have_no_backup_of
         assert (await site.cluster.apps.status.read()).backups == []
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_a_requested_backup_runs_in_its_own_process_and_is_listed_and_unscheduled(tmp_path):
     async with running_site(tmp_path, stewards=1) as site:
         await site.put("a")

@@ -151,6 +151,7 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize(("was_shared", "ahead"), [(True, 0), (True, 5), (False, 1), (False, 9)])
 async def test_a_host_from_a_fork_takes_the_keys_of_the_others_and_keeps_its_own(tmp_path, was_shared, ahead):
     async with three_hosts(tmp_path) as (first, second, third):

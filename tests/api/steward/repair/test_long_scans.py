@@ -56,7 +56,7 @@ async def large(tmp_path, monkeypatch):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_after_a_restart_only_that_disk_is_counted_unless_it_lacks_a_file(tmp_path, monkeypatch):
     asked, have = set(), ChunkClient.has_chunks
     monkeypatch.setattr(
@@ -81,7 +81,7 @@ async def test_after_a_restart_only_that_disk_is_counted_unless_it_lacks_a_file(
         assert {*replicas(o).values()} == {3}
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_a_count_continues_after_a_restart_and_a_long_one_puts_off_the_next(tmp_path, monkeypatch):
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
 

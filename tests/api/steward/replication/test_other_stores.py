@@ -163,7 +163,7 @@ async def test_parts_go_in_parallel_and_are_not_sent_again_while_the_completion_
         assert store.uploaded_bytes("k") == 2 * 12 * MIB
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_waiting_causes_no_fourth_upload_to_a_store_that_discards_each_but_a_repair_does(monkeypatch):
     async def discards(request, far):
         if request.completes:

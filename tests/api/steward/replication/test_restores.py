@@ -74,6 +74,7 @@ async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_so
             assert await far.body("undeleted") == b"old"
 
 
+@pytest.mark.sample(every=2)
 @BOTH
 async def test_a_restored_cluster_destroys_newer_replicas_only_when_it_is_asked_to(restore_source, foreign):
     async with two_sites(foreign=foreign, bucket="flat") as (near, far):

@@ -68,7 +68,7 @@ async def hold_first_versions(near, far, keys):
     return released
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_each_steward_does_its_part_of_a_replication_and_of_a_rewrite(commits):
     async with replicating(3) as (near, far, shares):
         for key in range(60):

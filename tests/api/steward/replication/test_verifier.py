@@ -62,8 +62,8 @@ async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
         assert (len(there["tags"]), await far.body("tags?tagging")) == (1, await near.body("tags?tagging"))
 
 
+@pytest.mark.exhaustive
 @BOTH
-@pytest.mark.slow
 async def test_lost_versions_of_a_deleted_key_are_found_after_the_rule_was_added_again(foreign):
     async with two_sites(foreign=foreign) as (near, far):
         await near.replicate()
@@ -84,8 +84,8 @@ async def test_lost_versions_of_a_deleted_key_are_found_after_the_rule_was_added
         assert await far.history() == await near.history()
 
 
+@pytest.mark.exhaustive
 @BOTH
-@pytest.mark.slow
 async def test_one_lost_older_version_is_found_after_the_rule_was_added_again(foreign):
     async with two_sites(foreign=foreign) as (near, far):
         await near.replicate()

@@ -21,7 +21,7 @@ def contents(drives):
     return {path: path.stat().st_ctime_ns for path in paths}
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 async def test_everything_arrives_from_four_drives_with_one_missing_and_one_damaged(tmp_path):
     missing, *drives = unpack("four-drives", tmp_path)
     shutil.rmtree(missing)

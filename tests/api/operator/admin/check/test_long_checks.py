@@ -106,6 +106,7 @@ async def test_a_continued_search_finds_a_reference_that_has_moved_before_its_cu
     assert (report.faulty, [one.key for one in report.objects]) == (1, ["a"])
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["restart", "age", "disks", "daemon"])
 async def test_a_check_begins_again_if_its_findings_may_be_outdated(large, tmp_path, monkeypatch, cause):
