@@ -168,8 +168,8 @@ class BrowserMiddleware:
             return "" if is_loop else self._section.console_url.rstrip("/") + "/"
         if request.scheme == "https" and not request.tls_version:  # a proxy has TLS, but the operator port has none
             return ""
-        operator = f"{request.scheme}://{host_name(host)}:{self._ports['operator']}/"
-        return operator if host and not request.edge else ""
+        scheme = "https" if request.tls_version else "http"
+        return f"{scheme}://{host_name(host)}:{self._ports['operator']}/" if host and not request.edge else ""
 
 
 def _has_third_party_credentials(request: Request) -> bool:

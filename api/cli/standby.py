@@ -40,8 +40,7 @@ from cluster.local.standby import read_standby_record
 from cluster.ports import is_loopback
 from cluster.text import human_bytes, human_seconds, plural
 
-_PLANNED_PROMOTION = "the primary will stop serving its clients, and this site will take over with all its changes"
-
+_UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
 RESTART_TIMEOUT_S = 300.0
 _BANDWIDTH_HELP = "The bytes per second that the standby may fetch, such as 10MiB; 0 means no limit."
 
@@ -156,16 +155,19 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     home, record = config.home, read_standby_record(config.base)
     resume = f"trilith resume --dir {shlex.quote(home)}"
     if record is not None and record.stage != "following":  # an earlier command may have been interrupted
+        print_message("this site was promoted earlier; waiting for its server")
         _wait_until_primary(home)
         print_json({"is_done": True}) if as_json else click.echo("this site is the primary already")
+        if (record := read_standby_record(config.base)) is not None and record.stage == "promoted":
+            print_message(_UNFENCED_WARNING)
         print_message(f"if its background work is still paused, run: {resume}")
         return
     found = _request_promotion(home, PromotionRequest(force, plan=True))
     if plan:
-        print_json(found) if as_json else _print_promoted_state(found) if force else click.echo(_PLANNED_PROMOTION)
+        print_json(found) if as_json else _print_promotion_plan(found, force=force)
         return
     if not yes:
-        _print_promoted_state(found) if force else print_message(_PLANNED_PROMOTION)
+        _print_promotion_plan(found, force=force)
         confirm()
     while not (found := _request_promotion(home, PromotionRequest(force))).is_done:
         _print_promotion_progress(found)
@@ -175,7 +177,7 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     _wait_until_primary(home)
     print_json(found) if as_json else click.echo("this site is the primary")
     if not found.has_fenced:
-        print_message("warning: the old primary is not fenced, and serves clients if it runs; stop it if you can")
+        print_message(_UNFENCED_WARNING)
     print_message(f"point the clients to it. Background work is paused until you run: {resume}")
 
 
@@ -195,6 +197,15 @@ def _print_promotion_progress(found: Promotion) -> None:
     if found.has_fenced:
         primary = "the primary is fenced; `trilith standby remove NAME --force` there lets it serve again"
     print_message(escape_for_terminal(f"catching up: {left} ({primary})"))
+
+
+def _print_promotion_plan(found: Promotion, *, force: bool) -> None:
+    if force:
+        _print_promoted_state(found)
+        return
+    print_message("the primary will stop serving its clients, and this site will take over with all its changes")
+    if found.problem:
+        print_message(escape_for_terminal(f"the standby has a problem: {found.problem}"))
 
 
 def _print_promoted_state(found: Promotion) -> None:
