@@ -34,6 +34,14 @@ def _command_summary(entry: CommandEntry) -> str:
     return entry.summary if isinstance(entry, LazyCommand) else (entry.help or "").partition("\n")[0]
 
 
+def _lacks_dir_option(error: click.UsageError, arguments: list[str]) -> bool:
+    """Return whether a command that has the option --dir has refused a folder as an extra argument."""
+    if error.ctx is None or not error.message.startswith("Got unexpected extra argument"):
+        return False
+    has_option = any("--dir" in one.opts for one in error.ctx.command.params)
+    return has_option and any(one in error.message and os.path.isdir(one) for one in arguments)
+
+
 class _RootGroup(click.Group):
     """The top-level command group. It imports each command of `api.cli.commands` only when that command is used."""
 
@@ -68,6 +76,11 @@ class _RootGroup(click.Group):
         with exit_on_error():
             try:
                 return super().invoke(ctx)
+            except click.UsageError as error:
+                if not _lacks_dir_option(error, arguments):
+                    raise
+                message = f"{error.message}; to name the folder of a cluster, use --dir"
+                raise click.UsageError(message, error.ctx) from None
             except Refused as error:
                 if error.code != "NeedsShell":
                     raise

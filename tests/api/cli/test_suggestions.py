@@ -31,6 +31,12 @@ def test_an_unknown_word_gets_the_command_for_its_task(word, advice):
     assert f"No such command {word!r}. {advice}\n" in invoke(word, code=2).stderr
 
 
+def test_a_folder_as_an_extra_argument_leads_to_the_option_for_it(tmp_path):
+    assert "use --dir" in invoke("disk", "layout", str(tmp_path), code=2).stderr
+    assert "use --dir" not in invoke("disk", "layout", str(tmp_path / "absent"), code=2).stderr
+    assert "use --dir" not in invoke("disk", "layout", "--dir", str(tmp_path), "extra", code=2).stderr
+
+
 def test_a_plural_or_a_doubled_letter_leads_to_its_command():
     for name in LISTED_COMMANDS:
         for word in {f"{name}s", name + name[-1]} - COMMANDS_BY_WORD.keys() - LISTED_COMMANDS.keys():
