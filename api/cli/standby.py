@@ -4,6 +4,7 @@ import shlex
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from urllib.parse import quote, urlsplit
 
 import click
@@ -39,9 +40,12 @@ from cluster.exit_codes import CommandExit
 from cluster.local.standby import read_standby_record
 from cluster.ports import is_loopback
 from cluster.text import human_bytes, human_seconds, plural
+from cluster.work_folder import has_running_supervisor, work_folder_if_running
 
 _UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
 RESTART_TIMEOUT_S = 300.0
+_STOPPED_S = 20.0
+"""How long no process may hold the server's folder before it counts as stopped. A restart releases it briefly."""
 _BANDWIDTH_HELP = "The bytes per second that the standby may fetch, such as 10MiB; 0 means no limit."
 
 
@@ -224,9 +228,13 @@ def _print_promoted_state(found: Promotion) -> None:
 
 
 def _wait_until_primary(directory: str) -> None:
-    deadline = time.monotonic() + RESTART_TIMEOUT_S
+    began = running_at = time.monotonic()
     role = ""
-    while role != "replaced" and time.monotonic() < deadline:
+    while role != "replaced" and (now := time.monotonic()) < began + RESTART_TIMEOUT_S:
+        if has_running_supervisor(work_folder_if_running(Path(directory))):
+            running_at = now
+        elif now > running_at + _STOPPED_S:
+            raise Unavailable("NotRunning", "the server is not running; start it, and it serves as the primary")
         # The port and the root key change with the restart.
         with (
             suppress(TrilithError, OSError),

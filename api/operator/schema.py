@@ -571,7 +571,7 @@ class GrowthFacts(msgspec.Struct):
 class StandbyFacts(msgspec.Struct):
     """A standby.
 
-    * `state` is `current`, `behind`, `copying`, `incomplete`, `failing`, `silent`, `connecting` or `new`.
+    * `state` is `current`, `behind`, `copying`, `incomplete`, `failing`, `silent`, `connecting`, `new` or `promoted`.
     * The standby has all changes up to `complete_until`, which was `lag_s` ago. Both are null during its first copy.
     * `lag_bytes` is what it knows it has yet to fetch. A `bytes_per_s` of 0 means no limit.
     * Only the standby itself reports its `primary`, and the `received_bytes` since its start.

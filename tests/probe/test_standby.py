@@ -70,6 +70,7 @@ def test_a_planned_promotion_and_the_way_back_lose_nothing_and_send_only_the_dif
     assert second.http.s3("PUT", "/files/copy", headers={"x-amz-copy-source": "/files/k3000000"}).status == 200
     assert [first.http.s3(method, "/files/k100").status for method in ("GET", "PUT")] == [503, 503]
     assert (first.status()["role"], first.status()["state"]) == ("replaced", "unavailable")
+    assert re.search(r"second +promoted", first.run("standby", "list"))
     bodies |= {"new": random_bytes(500_000), "copy": bodies["k3000000"]}
     assert second.http.s3("PUT", "/files/new", bodies["new"]).status == 200
     second.run("resume", "--yes")
@@ -88,6 +89,8 @@ def test_a_planned_promotion_and_the_way_back_lose_nothing_and_send_only_the_dif
     first.run("resume", "--yes")
     first.wait_ok(timeout_s=300)
     first.run("check", "--read")
+    first.running.stop()
+    assert "the server is not running" in first.run("standby", "promote", "--yes", code=5)
 
 
 def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_that_only_it_has(site):

@@ -16,8 +16,11 @@ BEHIND_S = 60.0
 """The lag from which a standby counts as behind."""
 
 
-async def read_standbys(meta: MetaCalls[MetaClient]) -> list[StandbyFacts]:
-    """Describe the standbys of this cluster. Raises the errors of the metadata client."""
+async def read_standbys(meta: MetaCalls[MetaClient], fenced_by: str = "") -> list[StandbyFacts]:
+    """Describe the standbys of this cluster. `fenced_by` names the standby that has replaced it, if any.
+
+    Raises the errors of the metadata client.
+    """
     found, now_ms = await meta.read(ListStandbys()), int(1000 * time.time())
     has_enrolled = any(one.recipient for one in found.standbys)
     contacts = await read_standby_contacts(meta) if has_enrolled else StandbyContacts(0, {})
@@ -25,7 +28,10 @@ async def read_standbys(meta: MetaCalls[MetaClient]) -> list[StandbyFacts]:
     for one in found.standbys:
         silent_s = contacts.leading_s if contacts.leading_s >= SILENT_S else None
         age_s, report = contacts.reports.get(one.name, (silent_s, one.report))
-        described.append(describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s))
+        if one.name == fenced_by:
+            described.append(StandbyFacts(one.name, "promoted", one.bytes_per_s))
+        else:
+            described.append(describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s))
     return described
 
 

@@ -21,6 +21,7 @@ from cluster.tasks import in_thread
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.standbys import AddStandby, LimitStandby, RemoveStandby
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.standbys import hash_standby_secret
 
 _ADVICE = "add, change and remove standbys at the primary"
@@ -40,9 +41,10 @@ def standbys_blueprint(
     async def list_standbys() -> ResponseReturnValue:
         """List the standbys with their lag. A standby lists itself."""
         calls = MetaCalls(meta, until=begin_request("admin:ListStandbys").deadline)
-        return jsonify(
-            StandbyList([process.standby.facts()] if process.standby else await read_standbys(calls))
-        ), NO_STORE
+        if process.standby:
+            return jsonify(StandbyList([process.standby.facts()])), NO_STORE
+        space = (await calls.read(GetSpace())).space
+        return jsonify(StandbyList(await read_standbys(calls, space.fenced_by))), NO_STORE
 
     @blueprint.post("/standbys")
     @described(body=NewStandby, returns=StandbyAdded, status=201)
