@@ -4,7 +4,9 @@ import time
 from collections.abc import Callable
 
 from api.client.http import http_status_of
+from api.client.progress import escape_for_terminal
 from api.client.s3 import S3Client, s3_path
+from api.client.terminal import print_message
 from api.migration.importing.source import is_from_source
 from api.migration.importing.transfer import WorkerClients
 from cluster.backoff import Backoff
@@ -31,10 +33,26 @@ FATAL_CODES = frozenset(
 _ISOLATED_FAILURE_ATTEMPTS = 3
 """The number of attempts for a key that keeps failing while its store serves other requests normally."""
 _BACKOFF = Backoff(1.0, 30.0)
+_NOTICE_INTERVAL_S = 10.0
 _VERSION_CHANGED_CODES = frozenset(
     {"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"}
 )
 """The error codes that mean that a version has changed since it was listed, at the source or in this cluster."""
+
+
+class _RetryNotices:
+    """Prints why the work is waiting. All workers notice the same outage, so they share one line per interval."""
+
+    def __init__(self) -> None:
+        self._next_at = 0.0
+
+    def print_if_due(self, error: TrilithError) -> None:
+        if (now := time.monotonic()) >= self._next_at:
+            self._next_at = now + _NOTICE_INTERVAL_S
+            print_message(escape_for_terminal(f"retrying after an error: {error.message}"))
+
+
+_notices = _RetryNotices()
 
 
 def retry_key_operation(bucket: str, stores: WorkerClients, attempt: Callable[[bool], None]) -> TrilithError | None:
@@ -67,6 +85,7 @@ def _give_up_or_back_off(error: TrilithError, attempt: int, bucket: str, stores:
         return True
     if attempt == ATTEMPTS or (http_status_of(error) == "507" and not is_from_source(error)):
         raise error
+    _notices.print_if_due(error)
     asked_s = error.retry_after_s
     time.sleep(_BACKOFF.delay_after_failures(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
     return False

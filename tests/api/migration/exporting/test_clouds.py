@@ -1,5 +1,6 @@
 """An export adapts to the documented rules of cloud stores. A proxy adds each rule to a cluster."""
 
+import math
 import re
 
 import pytest
@@ -12,7 +13,7 @@ from tests.api.migration.importing.between_clusters import blocking
 from tests.http_response import HttpResponse
 from tests.migration import exporting
 from tests.migration.export_oracle import contents, list_buckets, read_bucket
-from tests.migration.exporting import HOLD, WITH_LOCK, export, set_policy, statement
+from tests.migration.exporting import HOLD, WITH_LOCK, export, run_command, set_policy, statement
 from tests.migration.filling import put, upload
 from tests.seeded import random_bytes
 
@@ -146,3 +147,25 @@ def test_the_export_goes_on_after_a_key_and_a_bucket_that_fail_and_counts_them(h
     with proxy(there, fail) as target:
         report = export(here, target, code=8)
     assert (report["present"], report["in_cluster"], [*report["errors"]]) == (3, 6, ["first/a", "second"])
+
+
+@blocking
+def test_an_export_says_once_that_it_retries(here, there, monkeypatch):
+    def fail(request):
+        is_upload = request.method == "PUT" and request.path in ("/box/a", "/box/b")
+        return is_upload and refusal(503, "SlowDown")._replace(headers={"retry-after": "0"})
+
+    monkeypatch.setattr(attempts, "_notices", attempts._RetryNotices())
+    monkeypatch.setattr(attempts, "_NOTICE_INTERVAL_S", math.inf)
+    for path in ("/box", "/box/a", "/box/b"):
+        put(here, path)
+    with proxy(there, fail) as target:
+        done = run_command(here, "export", "s3", target.url, target=target)
+        assert done.stderr.count("retrying after an error") == 1, done.output
+
+
+@blocking
+def test_a_plan_for_an_unknown_store_says_what_it_cannot_show(here, there):
+    put(here, "/box")
+    with proxy(there) as target:
+        assert "only the export itself" in run_command(here, "export", "s3", target.url, "--plan", target=target).stderr
