@@ -44,6 +44,7 @@ def start(site, *options):
     server = site.servers[0]
     server.command = ["server", *folders(site), "--address=:9000", "--console-address=:9001", *options]
     site.launch(server)
+    server.running.wait_for("creating a new server")
     server.running.wait_for("Trilith is ready")
     site.wait_ok()
     site.run("bucket", "add", "files")

@@ -163,3 +163,16 @@ async def test_the_last_use_of_a_key_is_reported_in_batches() -> None:
     iam.meta.gone = False
     await iam.uses.report()
     assert len([call for call in iam.meta.commits if isinstance(call, ReportKeyUse)]) == 2
+
+
+async def test_a_replaced_site_drops_the_uses_of_keys() -> None:
+    async def refuse(_call):
+        raise Unavailable("NotPrimary", "a standby has replaced this site")
+
+    iam = LocalIam()
+    await iam.done("ListUsers", await iam.user("ann", document("iam:*")))
+    iam.meta.before = refuse
+    await iam.uses.report()
+    iam.meta.before = None
+    await iam.uses.report()
+    assert not any(isinstance(call, ReportKeyUse) for call in iam.meta.commits)
