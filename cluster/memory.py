@@ -131,6 +131,11 @@ class MemoryBudget:
         """
         return usual_s if self.own_bytes >= 512 * MIB else 4 * usual_s
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether unused memory must be returned promptly, because a command next to the server may need it."""
+        return self.own_bytes < 128 * MIB
+
     # Limits that scale with the memory budget, unless the configuration sets them.
 
     def transfer_memory_bytes_max(self, limits: Limits) -> int:

@@ -33,6 +33,7 @@ CRASH_SIGNALS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "
 
 _PR_SET_PDEATHSIG = 1
 _PIDFD_OPEN = 434  # syscall number, equal on all architectures (Linux, scripts/syscall.tbl)
+_SMALL_BUDGET_BYTES = 16 * MIB
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # mallopt options from malloc.h
 _MADV_DONTNEED, _MLOCK_ONFAULT = 4, 1  # constants from sys/mman.h
 
@@ -117,6 +118,17 @@ def make_malloc_retain_freed_memory() -> None:
         mallopt = libc.mallopt
         for option, value in ((_M_MMAP_THRESHOLD, kept // 2), (_M_TRIM_THRESHOLD, kept), (_M_TOP_PAD, kept // 16)):
             mallopt(option, value)
+
+
+def minimize_memory_use() -> None:
+    """Make a command keep few buffers, and return each large one to the system as soon as it is freed.
+
+    This costs page faults, and is meant for a command that shares a small memory limit with a server.
+    """
+    memory_budget.own_bytes = min(memory_budget.own_bytes, _SMALL_BUDGET_BYTES)
+    use_single_malloc_arena()
+    with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
+        libc.mallopt(_M_MMAP_THRESHOLD, MIB // 4)  # a fixed value also ends glibc's automatic increases
 
 
 def use_single_malloc_arena() -> None:

@@ -51,7 +51,7 @@ _SETUP_END = struct.Struct(">I8s")
 _LMDB_META = struct.Struct("=48xI92xQ")  # extracts the page size and the last page number (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
-_PIECE_BYTES = 4 * MIB
+_PIECE_BYTES = MIB
 
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode

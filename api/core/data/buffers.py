@@ -49,6 +49,9 @@ HOLD_S_MAX = 2.0
 TRIM_S = 10.0
 """The interval between calls of `BufferPool.unmap_idle_buffers`."""
 
+SCARCE_TRIM_S = 0.5
+"""That interval under a small memory limit. It is shorter than the time that a command needs to start."""
+
 
 class Buffer:
     """A reference-counted buffer borrowed from the pool. `view` is valid until the last reference is released.
@@ -270,15 +273,17 @@ class BufferPool:
         None."""
         return self._maybe_lend_buffer(buffer._kind) if self.lent_bytes < self.bytes_max // 2 else None
 
-    async def unmap_idle_buffers(self) -> None:
-        """Unmap the buffers that were unused since the last call, which returns their memory to the system."""
+    async def unmap_idle_buffers(self) -> bool:
+        """Unmap the buffers that were unused since the last call, which gives their memory back to the system. Return
+        whether there were any."""
         unused: list[mmap.mmap] = []
         for kind in self._kinds:
             unused += kind.spare[: kind.unused]
             del kind.spare[: kind.unused]
             kind.unused = len(kind.spare)
-        if unused:  # unmap in a thread, because this may free the whole pool page by page
+        if has_any := bool(unused):  # unmap in a thread, because this may free the whole pool page by page
             await trio.to_thread.run_sync(unused.clear)
+        return has_any
 
     def _kind_for_size(self, size: int) -> _BufferKind:
         return (

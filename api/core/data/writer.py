@@ -20,7 +20,7 @@ from itertools import islice
 
 import trio
 
-from api.core.data.buffers import TRIM_S, BufferPool
+from api.core.data.buffers import SCARCE_TRIM_S, TRIM_S, BufferPool
 from api.core.data.chunk_upload import ChunkUpload, UploadResources
 from api.core.data.chunks_in_use import SpaceWaits
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
@@ -37,7 +37,7 @@ from cluster.idle import sleep_until_next_poll
 from cluster.limits import CHUNK_BYTES
 from cluster.machine import available_cores_rounded_up
 from cluster.memory import memory_budget
-from cluster.process import CRASHED_VARIABLE
+from cluster.process import CRASHED_VARIABLE, release_freed_memory
 from cluster.tasks import move_on_after_unfrozen_time
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
@@ -317,8 +317,9 @@ class Writer:
 
     async def _trim_buffers(self) -> None:
         while True:
-            await sleep_until_next_poll(TRIM_S)
-            await self._buffers.unmap_idle_buffers()
+            await sleep_until_next_poll(SCARCE_TRIM_S if memory_budget.is_scarce else TRIM_S)
+            if await self._buffers.unmap_idle_buffers() and memory_budget.is_scarce:
+                release_freed_memory()
 
     def _free_buffers_for_waiting_transfers(self, waiting: int = 1) -> None:
         """Free one buffer for each transfer that is waiting for one. First cancel the oldest unfinished replica or

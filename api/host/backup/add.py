@@ -55,7 +55,7 @@ from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.local.sudo import give_folder_to_owner, require_owner_can_access
-from cluster.process import release_freed_memory, use_single_malloc_arena
+from cluster.process import minimize_memory_use, release_freed_memory
 from cluster.sealing import key_id
 from cluster.sorted_records import SortedRecords
 from metaraft.backup.runs import RecordedBackupRun, find_backup_record, run_recorded_backup, wait_for_other_backup
@@ -114,7 +114,7 @@ def add_backup_run(
     `Destination` propagate.
     """
     if pack_concurrency() == 1:
-        use_single_malloc_arena()
+        minimize_memory_use()
     name = canonical_destination(destination_text)
     with connect(config) as cluster:
         if not scheduled:

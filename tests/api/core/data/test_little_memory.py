@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from api.core.data import download, receiver
+from api.core.data import download, receiver, writer
 from api.core.data.buffers import SMALL_BYTES
 from cluster.limits import MIB
 from cluster.memory import memory_budget
@@ -28,6 +28,15 @@ async def test_a_buffer_is_sized_by_the_body(tmp_path, size, lent):
 
     async with running_daemons(tmp_path) as w:
         assert await w.fetch(await w.store_body(body(), size)) == data
+
+
+async def test_unused_buffers_are_returned_without_the_usual_delay(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "TRIM_S", 3600.0)
+    monkeypatch.setattr(writer, "SCARCE_TRIM_S", 0.01)
+    async with running_daemons(tmp_path) as w:
+        await w.store(random_bytes(2 * MIB))
+        await all_returned(w)
+        await until(lambda: not w.budget._unused_mapped_bytes())
 
 
 async def test_more_copies_than_buffers_do_not_wait_for_each_other(tmp_path):
