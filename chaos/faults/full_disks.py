@@ -162,6 +162,7 @@ class _SmallFileSystems:
     def delete_ballast(self) -> None:
         for mount_point in self.mount_points:
             (mount_point / "ballast").unlink(missing_ok=True)
+            _run_command("sync", "--file-system", mount_point)  # btrfs frees space at a commit, by default every 30 s
 
 
 def _sibling_path(mount_point: Path, suffix: str) -> Path:
