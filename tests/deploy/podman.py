@@ -19,9 +19,7 @@ _LIMITS = ["nofile=4096:4096", "nproc=4096:4096"]  # Podman's defaults may excee
 @contextmanager
 def isolated(folder: Path):
     """Yields the command line of a new Podman. Meanwhile this thread and its new children are in Podman's network."""
-    if not (_IMAGES / "store").exists():
-        with debian.locked("images"):
-            subprocess.run([*_builder(), "images", "--quiet"], check=True)  # creates the store
+    _once("store", lambda: _run_builder("images", "--quiet"))  # creates the store
     script = "mount -t tmpfs none /run; ip link set lo up; echo ready; exec cat"
     line = ["unshare", "--net", "--mount", "sh", "-ec", script]
     with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
@@ -46,7 +44,7 @@ def base(checkout: Path = debian.ROOT) -> Base:
             line = ["tar", "-cC", debian.tree(), ".", "-C", added, "./opt/python"]
             with subprocess.Popen(line, stdout=subprocess.PIPE) as tar:
                 path = "--change=ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
-                subprocess.run([*_builder(), "import", path, "-", name], stdin=tar.stdout, check=True)
+                _run_builder("import", path, "-", name, stdin=tar.stdout)
 
     _once(debian.digest(name), import_tree)
     mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]
@@ -58,7 +56,7 @@ def build(name: str, checkout: Path, options: list[str]) -> None:
     """Build an image on the Debian tree, unless the store has an image of this name."""
     below = base(checkout)
     words = ["build", "--format=docker", *below.build_options, *options, checkout]
-    _once(debian.digest(below.name, name), lambda: subprocess.run([*_builder(), *words], check=True))
+    _once(debian.digest(below.name, name), lambda: _run_builder(*words))
 
 
 def _once(digest: str, add_image) -> None:
@@ -69,8 +67,21 @@ def _once(digest: str, add_image) -> None:
                 stamp.touch()
 
 
-def _builder() -> list[str]:
-    return ["unshare", "--net", "--mount", *_configured(_IMAGES, f"/run/trilith-{debian.digest(_IMAGES)}")]
+def _run_builder(*words, stdin=None) -> None:
+    """Run the Podman that writes to the shared store.
+
+    It locks the layers before the images, but a Podman 4 that creates a container from that store locks them in the
+    opposite order. To prevent a deadlock, the builder gets a lock of its own for the images. The content of a lock file
+    changes with each write, which makes a running Podman reload the images.
+    """
+    shared, own = _IMAGES / "store/overlay-images/images.lock", _IMAGES / "builder.lock"
+    shared.parent.mkdir(parents=True, exist_ok=True)
+    shared.touch(), own.touch()
+    script = 'mount --bind "$0" "$1"; shift; exec "$@"'
+    podman = _configured(_IMAGES, f"/run/trilith-{debian.digest(_IMAGES)}")
+    line = ["unshare", "--net", "--mount", "sh", "-ec", script, own, shared, *podman, *words]
+    subprocess.run(line, stdin=stdin, check=True)
+    shared.write_bytes(own.read_bytes())
 
 
 def _configured(folder: Path, run: str, *others: Path) -> list[str]:
