@@ -20,11 +20,14 @@ def run_in_child_process(function: Callable[[], object]) -> Iterator[Callable[[]
     killed if this process dies.
     """
     tie = make_parent_death_hook(signal.SIGKILL)
+    # Python discards a signal that the child receives during the fork, so SIGTERM stays blocked until then.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     if (pid := os.fork()) == 0:
         code: int = CommandExit.REFUSED
         try:
             tie()
             atexit._clear()
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             code = _run_and_return_exit_code(function)
             atexit._run_exitfuncs()  # the exit handlers wait until all output is written
         finally:
@@ -36,6 +39,7 @@ def run_in_child_process(function: Callable[[], object]) -> Iterator[Callable[[]
         return end.si_status if end.si_code == os.CLD_EXITED else 128 + end.si_status
 
     try:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         yield wait
     finally:
         os.kill(pid, signal.SIGTERM)
