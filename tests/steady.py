@@ -130,6 +130,9 @@ def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:
             steady.threads -= 1
             deliver(outcome)
 
+        if not trio.lowlevel.in_trio_run():  # the garbage collector may call a finalizer in any thread
+            start_thread(call, deliver)
+            return
         start_thread(call, partial(trio.lowlevel.current_trio_token().run_sync_soon, end))
         steady.threads += 1
 
