@@ -15,10 +15,6 @@ from tests.probe.servers import Server, contents
 
 pytestmark = pytest.mark.probe
 
-ATTEMPTS = 3
-"""How often a test watches real drives until it sees no write. If a busy machine stalls a process for two seconds, the
-steward renews its lease, which is a write. Without stalls, the simulated test rules out writes for a longer time."""
-
 
 def files_of(folders):
     return {one: one.lstat().st_mtime_ns for folder in folders for one in (folder, *folder.rglob("*"))}
@@ -76,7 +72,7 @@ def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
     assert site.http.s3("GET", "/files/kept").body == body
 
 
-@pytest.mark.long
+@pytest.mark.alone  # a busy machine may stall a process, and the steward then renews its lease, which is a write
 @pytest.mark.parametrize("is_rotational", [True, False])
 def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
     def watch(seconds):
@@ -93,13 +89,9 @@ def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
         drive, device = mount_drive(drives, "d", is_rotational=is_rotational)
         with Server(drive, enter=drives.enter, new=True) as server:
             server.put(objects := contents(2))
-            for _ in range(ATTEMPTS):
-                assert any(not watch(70)[1] for _ in range(5))
-                Path("/proc/sys/vm/drop_caches").write_text("3")
-                has_read, has_written = watch(70)
-                if not has_written:
-                    break
-            assert (has_read, has_written) == (not is_rotational, False)
+            assert any(not watch(70)[1] for _ in range(5))
+            Path("/proc/sys/vm/drop_caches").write_text("3")
+            assert watch(70) == (not is_rotational, False)
             assert not server.lacks(objects)
 
 
