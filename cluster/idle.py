@@ -48,6 +48,9 @@ down.
 It is over a minute, so that every task with a one-minute period runs once while the drives still spin.
 """
 
+STALL_ACTIVITY_S_MAX = 30.0
+"""How long the activity may last that a stall of an overloaded machine causes. Longer activity indicates a fault."""
+
 AWAKE_AFTER_MIDNIGHT_S = 600.0
 """How long after midnight UTC processes keep using the data drives instead of letting them spin down. It covers several
 runs of the rarest task, the search for orphaned chunks."""
@@ -90,6 +93,16 @@ async def wait_until_drives_in_use() -> None:
     """Wait until this process may use the data drives again, that is, until `is_avoiding_drive_access` is False."""
     while _process.is_asleep:
         await _process.dozing.park()
+
+
+async def wait_out_stall() -> None:
+    """If this process is asleep but active, wait until it is idle again or awake, for up to `STALL_ACTIVITY_S_MAX`.
+
+    A task that responds to activity with a write calls this first, so that a stall does not spin up the drives.
+    """
+    with trio.move_on_after(STALL_ACTIVITY_S_MAX):
+        while _process.is_asleep and not _process.is_idle:  # noqa: ASYNC110 - no event marks becoming idle
+            await trio.sleep(TICK_S / 4)
 
 
 def process_idle_since() -> float:

@@ -15,7 +15,7 @@ import trio
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.idle import is_idle, process_idle_since, sleep_while_idle
+from cluster.idle import is_idle, process_idle_since, sleep_while_idle, wait_out_stall
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.wall_clock import is_wall_clock_synchronized
@@ -142,10 +142,13 @@ class StewardLease:
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_INTERVAL_S):
             await self._has_stopped.wait()
-        idle_s = math.inf if self._share.slices == ALL_SLICES else IDLE_RENEW_INTERVAL_S
+        is_only_steward = self._share.slices == ALL_SLICES
+        idle_s = math.inf if is_only_steward else IDLE_RENEW_INTERVAL_S
         with trio.move_on_after(idle_s), trio.move_on_at(after_midnight):
             while may_doze and is_idle() and not self._has_stopped.is_set():
                 await sleep_while_idle(0)
+                if is_only_steward:
+                    await wait_out_stall()
                 # A downtime is counted by the first command after the clock has become synchronized.
                 if not self._was_synchronized and is_wall_clock_synchronized():
                     return

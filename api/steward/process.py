@@ -53,7 +53,7 @@ from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
-from cluster.idle import IDLE_CHECK_INTERVAL_S, is_idle, run_idle_tracker
+from cluster.idle import IDLE_CHECK_INTERVAL_S, is_avoiding_drive_access, is_idle, run_idle_tracker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.memory import memory_budget
@@ -97,7 +97,8 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
-            if is_idle():  # commit how far the cluster's clock has advanced since the last lease renewal
+            # Commit how far the cluster's clock has advanced since the last lease renewal, which may be long ago.
+            if is_idle() or is_avoiding_drive_access():
                 with suppress(TrilithError):
                     await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
             working.cancel()

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.idle import record_activity
+from cluster.idle import record_activity, record_drive_use
 from cluster.limits import Limits
 from metaraft.protocol.messages import QUERY_BYTES_MAX, IndexResponse, ReadResponse, encode
 from metaraft.query.dispatch import QueryAnswer
@@ -163,6 +163,7 @@ class ReadQueue:
         else:
             if found.needs_entry:
                 # Wakes the steward, whose lease renewal adds the log entry that the query is waiting for.
+                record_drive_use()
                 record_activity()
             self._pending -= 1
             answer = msgspec.Raw(found.encoded)

@@ -88,6 +88,28 @@ async def test_an_idle_process_sleeps_until_midnight_or_use(autojump_clock, idli
         assert not idle.is_avoiding_drive_access()
 
 
+@pytest.mark.parametrize(
+    ("active_s", "is_used", "waited_s"), [(0, False, 3 * TICK_S), (0, True, 0), (100, False, idle.STALL_ACTIVITY_S_MAX)]
+)
+async def test_only_a_short_activity_without_drive_use_is_waited_out(
+    autojump_clock, idling, monkeypatch, active_s, is_used, waited_s
+):
+    async def stay_active():
+        for _ in range(active_s):
+            await trio.sleep(1)
+            record_activity()
+
+    monkeypatch.setattr(idle.time, "time", lambda: 43_200 + trio.current_time())
+    async with idling() as nursery:
+        await trio.sleep(idle.SLEEP_AFTER_S)
+        record_activity()
+        nursery.start_soon(stay_active)
+        if is_used:
+            idle.record_drive_use()
+        assert await duration(lambda _: idle.wait_out_stall(), 0) == pytest.approx(waited_s, abs=TICK_S)
+        assert is_idle() == (not active_s and not is_used)
+
+
 async def test_a_changed_configuration_is_activity(autojump_clock, idling, tmp_path):
     async with idling():
         (tmp_path / FILE_NAME).touch()

@@ -2,13 +2,15 @@
 
 import json
 import os
+import signal
 import time
 from pathlib import Path
 
 import pytest
 
 from api.runtime.http.timestamps import iso_time_in_seconds
-from cluster.idle import AWAKE_AFTER_MIDNIGHT_S
+from chunkd.protocol.failure_detector import DOWN_S
+from cluster.idle import AWAKE_AFTER_MIDNIGHT_S, TICK_S
 from tests.driver import Running, Site, trilith, wait
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents
@@ -72,7 +74,41 @@ def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
     assert site.http.s3("GET", "/files/kept").body == body
 
 
-@pytest.mark.alone  # a busy machine may stall a process, and the steward then renews its lease, which is a write
+@pytest.mark.simulated
+def test_an_idle_server_writes_nothing_after_a_stall():
+    site = Site()
+    site.start()
+    server, body = site.servers[0], site.put("kept", 300_000)
+    time.sleep(AWAKE_AFTER_MIDNIGHT_S + 180)  # the seed starts at midnight
+    before = files_of(folders := [server.drives[0].folder])
+    for stall_s in (2.5, DOWN_S - 1.5 * TICK_S):  # a daemon that is silent for DOWN_S counts as a fault
+        with server.paused(*server.pids()):
+            time.sleep(stall_s)
+        time.sleep(60)
+        assert files_of(folders) == before, stall_s
+    assert site.status()["state"] == "ok"
+    assert site.http.s3("GET", "/files/kept").body == body
+
+
+@pytest.mark.simulated
+def test_a_steward_that_is_stopped_right_after_a_stall_commits_the_time():
+    def commit():
+        return site.status()["members"][0]["commit"]
+
+    site = Site()
+    site.start()
+    server = site.servers[0]
+    time.sleep(AWAKE_AFTER_MIDNIGHT_S + 180)
+    before = commit()
+    with server.paused(*server.pids()):
+        time.sleep(4)
+    time.sleep(1)
+    server.signal("steward-1", signal.SIGTERM)
+    time.sleep(0.05)  # too short for its successor to start
+    assert commit() == before + 1
+
+
+@pytest.mark.alone  # on a busy machine, a process may stall long enough to count as a fault
 @pytest.mark.parametrize("is_rotational", [True, False])
 def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
     def watch(seconds):
