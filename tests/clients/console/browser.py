@@ -79,8 +79,9 @@ class Visitor:
         return self._top().get_by_label(label, exact=True)
 
     def press(self, name: str, role: Any = "button") -> None:
-        """Press a button, or follow a link."""
+        """Press a button, or follow a link. If that adds a dialog, wait for the later frame in which it opens."""
         self._top().get_by_role(role, name=name, exact=True).first.click()
+        self.page.locator("dialog:not([open])").first.wait_for(state="detached")
 
     def finish(self, title: str, name: str) -> None:
         """Press a button of the dialog with this title, which then closes."""

@@ -103,11 +103,13 @@ def edit_classes(visitor: Visitor) -> None:
     row = page.get_by_role("row", name="STANDARD_IA 2 copies shared with STANDARD")
     row.wait_for()
     visitor.press("Change the disks of STANDARD_IA")
-    for box in page.locator("dialog[open] input[name=disks]").all():
+    boxes = page.locator("dialog[open] input[name=disks]").all()
+    assert len(boxes) == 3
+    for box in boxes:
         box.check()
     visitor.press("Save")
     page.locator("dialog[open] .problem").get_by_text("STANDARD").wait_for()
-    for box in page.locator("dialog[open] input[name=disks]").all():
+    for box in boxes:
         box.uncheck()
     visitor.finish("Disks of STANDARD_IA", "Save")
     visitor.press("Remove STANDARD_IA")
