@@ -4,13 +4,16 @@ All runs of the tests build into one store of images below `.clients`, one at a 
 its own containers, volumes, mounts and network. So a test can publish a fixed port.
 """
 
+import os
+import signal
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.deploy import debian
 from tests.deploy.engine import Base
 from tests.folders import DISK, short_folder
+from tests.polling import block_until
 
 _IMAGES = debian.CACHE / "images"
 _LIMITS = ["nofile=4096:4096", "nproc=4096:4096"]  # Podman's defaults may exceed the hard limits
@@ -24,8 +27,36 @@ def isolated(folder: Path):
     line = ["unshare", "--net", "--mount", "sh", "-ec", script]
     with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline() == b"ready\n"
-        with Path(f"/proc/{holder.pid}/ns/net").open() as network, debian.in_network(network.fileno()):
+        with (
+            _ending_processes_in(Path(f"/proc/{holder.pid}/ns/mnt")),
+            Path(f"/proc/{holder.pid}/ns/net").open() as network,
+            debian.in_network(network.fileno()),
+        ):
             yield ["nsenter", f"--target={holder.pid}", "--mount", "--net", *_configured(folder, "/run/pod", _IMAGES)]
+
+
+@contextmanager
+def _ending_processes_in(mount_namespace: Path):
+    """After the context, kill the processes in Podman's mount namespace, and wait until they have ended.
+
+    When a container ends, its monitor (conmon) starts `podman container cleanup`, for which no command waits. On a busy
+    machine that process may start so late that it creates the store again while the folder is being removed.
+    """
+
+    def kill_remaining() -> list[int]:
+        found = []
+        for link in Path("/proc").glob("[0-9]*/ns/mnt"):
+            with suppress(OSError):  # the process has ended
+                if os.path.samestat(link.stat(), os.fstat(namespace.fileno())):
+                    found.append(int(link.parts[2]))
+                    os.kill(found[-1], signal.SIGKILL)
+        return found
+
+    with mount_namespace.open() as namespace:  # while it is open, no other namespace can get its number
+        try:
+            yield
+        finally:
+            block_until(kill_remaining, lambda found: not found)
 
 
 def base(checkout: Path = debian.ROOT) -> Base:
