@@ -6,6 +6,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from cluster import idle
 from cluster.errors import Corrupt
 from cluster.limits import Limits
 from metaraft.protocol.messages import decode_read_response
@@ -136,3 +137,15 @@ def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leade
     assert (result(due), left.open) == ("b!", True)
     reads.handle_leadership_lost(None)
     assert (left.open, left.body, reads.has_confirmed_reads) == (False, None, False)
+
+
+@pytest.mark.parametrize("needs_entry", [False, True])
+def test_only_a_read_that_needs_a_later_log_entry_wakes_a_sleeping_member(monkeypatch, needs_entry) -> None:
+    monkeypatch.setattr(idle, "_process", idle._IdleState(is_idle=True, is_asleep=True))
+    reads = ReadQueue(Limits())
+    reply = add(reads, "a")
+    reads.assign_to_read_index_round(1)
+    reads.confirm_read_index_round(1, 1)
+    answers(reads, 1, lambda ask: run_query(ask)._replace(needs_entry=needs_entry))
+    assert result(reply) == "a!"
+    assert idle.is_idle() == idle.is_avoiding_drive_access() == (not needs_entry)
