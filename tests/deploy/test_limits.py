@@ -3,6 +3,7 @@
 With `-s`, each test prints the peak of the memory that the kernel cannot reclaim.
 """
 
+import itertools
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -77,12 +78,15 @@ def unharmed(container):
     assert processes() == before
 
 
-@pytest.mark.parametrize(
+each_server = pytest.mark.parametrize(
     ("mib", "folders", "options"),
     [(256, "/data", ()), (384, "/data/{1...4}", ("--coded=2+2", "--compress", "--compress-encrypted"))],
     ids=["one folder", "four drives"],
 )
-def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image, mib, folders, options):
+
+
+def start_server(engine, image, mib, folders, options):
+    """Start a server with the bucket `burst`. Returns its container and a load for it."""
     variables = {
         "MINIO_ROOT_USER": ACCESS,
         "MINIO_ROOT_PASSWORD": SECRET,
@@ -100,6 +104,12 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
     if options:
         rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
         load.s3.put_bucket_encryption(Bucket="burst", ServerSideEncryptionConfiguration={"Rules": [rule]})
+    return container, load
+
+
+@each_server
+def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image, mib, folders, options):
+    container, load = start_server(engine, image, mib, folders, options)
     with unharmed(container), ThreadPoolExecutor(1) as thread:
         running = thread.submit(load.run, "burst")
         while not wait([running], timeout=10).done:
@@ -108,6 +118,20 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
         running.result()
         container.run("trilith", "backup", "add", "/tmp/backup", "--full")
     assert "is too low" not in container.logs()
+
+
+@pytest.mark.soak
+@each_server
+def test_full_backups_during_bursts_fit_into_64_mib_more(engine, image, mib, folders, options):
+    container, load = start_server(engine, image, mib + 64, folders, options)
+    load.burst(load.put, "burst", 4, 32 * MIB)
+    with unharmed(container), ThreadPoolExecutor(1) as thread:
+        running = thread.submit(load.run, "burst")
+        for number in itertools.count():
+            container.run("trilith", "backup", "add", f"/tmp/backup-{number}", "--full")
+            if running.done():
+                break
+        running.result()
 
 
 def test_a_limit_that_cannot_hold_the_processes_is_refused_at_the_start(engine, image):
