@@ -161,12 +161,12 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     if record is not None and record.stage != "following":  # an earlier command may have been interrupted
         print_message("this site was promoted earlier; waiting for its server")
         _wait_until_primary(home)
-        has_fenced = (record := read_standby_record(config.base)) is None or record.stage != "promoted"
+        is_fence_pending = (record := read_standby_record(config.base)) is not None and record.stage == "promoted"
         if as_json:
-            print_json({"is_done": True, "has_fenced": has_fenced})
+            print_json({"is_done": True, "is_fence_pending": is_fence_pending})
         else:
             click.echo("this site is the primary already")
-        if not has_fenced:
+        if is_fence_pending:
             print_message(_UNFENCED_WARNING)
         print_message(f"if its background work is still paused, run: {resume}")
         return

@@ -66,7 +66,8 @@ def test_a_planned_promotion_and_the_way_back_lose_nothing_and_send_only_the_dif
     assert "will take over with all its changes" in second.run("standby", "promote", "--plan")
     assert "has all its changes" in second.run("standby", "promote", "--yes")
     assert "the primary already" in second.run("standby", "promote", "--yes")
-    assert json.loads(second.run("standby", "promote", "--json").stdout) == {"is_done": True, "has_fenced": True}
+    repeated = second.run("standby", "promote", "--json")
+    assert json.loads(repeated.stdout) == {"is_done": True, "is_fence_pending": False}
     assert_objects(second.http, bodies)
     assert second.http.s3("PUT", "/files/copy", headers={"x-amz-copy-source": "/files/k3000000"}).status == 200
     assert [first.http.s3(method, "/files/k100").status for method in ("GET", "PUT")] == [503, 503]
@@ -106,7 +107,8 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     assert "--force" in second.run("standby", "promote", "--yes", code=5)
     assert "has all changes up to 20" in second.run("standby", "promote", "--force", "--yes")
     assert any("not fenced yet" in one for one in second.status()["notes"])
-    assert json.loads(second.run("standby", "promote", "--json").stdout) == {"is_done": True, "has_fenced": False}
+    repeated = second.run("standby", "promote", "--json")
+    assert json.loads(repeated.stdout) == {"is_done": True, "is_fence_pending": True}
 
     site.launch(first)
     assert wait(lambda: first.http.s3("GET", "/files/k100"), retried=OSError, pause_s=0.01).status == 503
