@@ -18,8 +18,10 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.queries.buckets import GetBucket, ListBuckets
+from metaraft.protocol.queries.objects import ListObjects
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import (
     Processes,
@@ -32,6 +34,7 @@ from tests.metaraft.cluster import (
     processes_of,
     soon,
 )
+from tests.metaraft.metadata import put
 from tests.metaraft.server.no_pickle import UNPICKLED
 from tests.polling import until
 from trilith import __version__
@@ -53,15 +56,28 @@ async def running(program: list[str] | None = None) -> AsyncIterator[tuple[Confi
             yield config, processes, client
 
 
+async def object_keys(client: MetaClient, bucket: str) -> list[str]:
+    """All keys of a bucket, page by page."""
+    keys: list[str] = []
+    after: str | None = ""
+    while after is not None:
+        found = await client.read(ListObjects(bucket, after=after), deadline=soon())
+        keys += [one.key for one in found.objects]
+        after = found.next_after
+    return keys
+
+
 async def test_killed_leaders_lose_nothing_and_recover() -> None:
     async with running() as (_, processes, client):
         acknowledged: list[str] = []
 
         async def write(worker: int, number: int) -> None:
-            name = f"b-{worker}-{number:05}"
-            await client.commit(new_bucket(name), deadline=soon())
-            acknowledged.append(name)
+            """Create an object; a second execution of the command would be refused."""
+            key = f"{worker}-{number}"
+            await client.commit(put(key, condition=Condition(if_none_match=("*",))), deadline=soon())
+            acknowledged.append(key)
 
+        await client.commit(new_bucket("b"), deadline=soon())
         async with load_in_tasks(*(partial(write, worker) for worker in range(4))):
             for _ in range(3):
                 leader = await led_by(client)
@@ -69,7 +85,7 @@ async def test_killed_leaders_lose_nothing_and_recover() -> None:
                 assert await led_by(client) != leader
                 processes.start(leader)
                 await until(client.status, lambda found: all(status.role != "unreachable" for status in found))
-        found = await bucket_names(client)
+        found = await object_keys(client, "b")
         missing = set(acknowledged) - set(found)
         assert not missing
         assert len(found) == len(acknowledged)  # each exactly once, and nothing else
