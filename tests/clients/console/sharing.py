@@ -87,12 +87,29 @@ def share_a_folder(app, guest):
     app.finish("Share photos/2026/", "Close")
 
 
+def open_the_next_object(app):
+    """The buttons stay in place when the preview arrives. Otherwise a click at that moment would miss them."""
+    dialog, held = app.page.get_by_role("dialog", name="b.txt"), []
+    button = dialog.get_by_role("button", name="Share", exact=True)
+
+    def hold(route):
+        held.append(route)
+
+    app.page.route("**/api/links", hold, times=1)
+    app.press("Next")
+    while not held:
+        app.page.wait_for_timeout(20)
+    before = button.bounding_box()["y"]
+    held[0].continue_()
+    dialog.locator("iframe").wait_for()
+    assert button.bounding_box()["y"] == before
+
+
 def share_an_object(app):
     app.press("a.txt", "link")
     app.see("0cc175b9c0f1b6a831c399e269772661")
     look(app, "object")
-    app.press("Next")
-    app.page.get_by_role("dialog", name="b.txt").wait_for()
+    open_the_next_object(app)
     app.press("Share")
     assert fetch(create_link(app, "1 year")) == b"b"
     app.press("Revoke")
