@@ -237,6 +237,7 @@ async def test_a_database_that_outgrows_the_map_of_a_reader_is_opened_again(monk
         first = [*world.reader._members]
         for number in range(50):
             await world.writer.commit(put(f"large/{number}", random_bytes(4096)), deadline=soon())
+        await until(world.writer.status, equal_rows)  # the database grows only when the transaction ends
         await world.wait_direct()
         assert world.reader._members != first
 
