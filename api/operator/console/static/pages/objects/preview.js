@@ -45,7 +45,7 @@ export function Preview({ bucket, entry }) {
   const broken = () => setBroken(true);
   if (tooLong) return html`<p class="preview none">Text files larger than ${formatSize(TEXT_BYTES_MAX)} have no preview.</p>`;
   if (!shown) return null;
-  if (isBroken || link.error) return html`<p class="preview none">There is no preview of this file.</p>`;
+  if (isBroken || link.error) return html`<div class="preview failed ${kind}">There is no preview of this file.</div>`;
   if (!link.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
   const name = entry.key.split("/").pop();
   switch (kind) {
