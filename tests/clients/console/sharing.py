@@ -12,6 +12,7 @@ from browser import Visitor, chromium, fetch
 
 URL, PICTURES = sys.argv[1], Path(sys.argv[2])
 HOSTILE = "<b>&.txt"
+NO_PREVIEW = "There is no preview of this file."
 
 
 def status(url):
@@ -87,29 +88,60 @@ def share_a_folder(app, guest):
     app.finish("Share photos/2026/", "Close")
 
 
-def open_the_next_object(app):
-    """The buttons stay in place when the preview arrives. Otherwise a click at that moment would miss them."""
-    dialog, held = app.page.get_by_role("dialog", name="b.txt"), []
-    button = dialog.get_by_role("button", name="Share", exact=True)
+def held_request(visitor, pattern, act):
+    """The first request to `pattern` that `act` causes. It waits until the caller continues or answers it."""
+    held = []
 
     def hold(route):
         held.append(route)
 
-    app.page.route("**/api/links", hold, times=1)
-    app.press("Next")
+    visitor.page.route(pattern, hold, times=1)
+    act()
     while not held:
-        app.page.wait_for_timeout(20)
+        visitor.page.wait_for_timeout(20)
+    return held[0]
+
+
+def open_the_next_object(visitor, name, preview):
+    """The buttons stay in place when the preview arrives. Otherwise a click at that moment would miss them."""
+    dialog = visitor.page.get_by_role("dialog", name=name)
+    button = dialog.get_by_role("button", name="Share", exact=True)
+    link = held_request(visitor, "**/api/links", lambda: visitor.press("Next"))
     before = button.bounding_box()["y"]
-    held[0].continue_()
-    dialog.locator("iframe").wait_for()
+    link.continue_()
+    dialog.locator(preview).wait_for()
     assert button.bounding_box()["y"] == before
+
+
+def open_damaged_media(root):
+    names = ("a.png", "b.png", "c.mp4", "d.mp3")
+    for name in names:
+        root.call("PUT", f"rest/buckets/photos/objects/bad/{name}", "x", {"content-type": "application/octet-stream"})
+    root.go(f"buckets/photos/bad/?show=bad/{names[0]}")
+    root.see(NO_PREVIEW)
+    for name in names[1:]:
+        open_the_next_object(root, name, f"text={NO_PREVIEW}")
+    look(root, "damaged")
+
+
+def reach_the_object_port_late(root):
+    """A preview goes through the console while the object port has not answered, and to the port once it has."""
+    root.go("buckets/photos/2026/?show=2026/a.txt")
+    probe = held_request(root, "**/ports.json?*", root.page.reload)
+    assert root.page.locator("iframe.preview").get_attribute("src").startswith(f"{URL}/")
+    with root.page.expect_request_finished(lambda request: "ports.json" in request.url):
+        probe.continue_()
+    root.settle()
+    open_the_next_object(root, "b.txt", "iframe")
+    origin = probe.request.url.partition(".well-known")[0]
+    assert root.page.locator("iframe.preview").get_attribute("src").startswith(origin)
 
 
 def share_an_object(app):
     app.press("a.txt", "link")
     app.see("0cc175b9c0f1b6a831c399e269772661")
     look(app, "object")
-    open_the_next_object(app)
+    open_the_next_object(app, "b.txt", "iframe")
     app.press("Share")
     assert fetch(create_link(app, "1 year")) == b"b"
     app.press("Revoke")
@@ -141,5 +173,7 @@ with chromium() as browser:
         share_a_folder(app, browser.new_page(viewport=size))
         share_an_object(app)
         read_the_cluster(root)
+        open_damaged_media(root)
+        reach_the_object_port_late(root)
         root.close()
         app.close()

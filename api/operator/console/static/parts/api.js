@@ -98,21 +98,28 @@ export function queryString(parameters) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-const PROBE_TIMEOUT_MS = 5000;
+export const pause = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
+
+const PROBE_WAIT_MS = 5000;
 let reachableOrigin; // the cached result of `findReachableOrigin`
 
 // Returns whether `origin` is this cluster's object port. Outside a container, another server may use the same port
 // number.
 const isObjectPort = (origin, cluster) =>
-  fetch(`${origin}/.well-known/trilith/ports.json?cluster=${cluster}`, { signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) })
+  fetch(`${origin}/.well-known/trilith/ports.json?cluster=${cluster}`)
     .then((response) => response.json())
     .then((found) => found.cluster_id === cluster && found.serves === "object")
     .catch(() => false);
 
 // Returns the origin at which this browser reaches the object port and trusts its certificate, or '' if there is none.
+// A firewall may drop a probe, so the wait is limited. If the port answers after the wait, later calls return it.
 export function findReachableOrigin({ origins, cluster_id: cluster }) {
   reachableOrigin ??= (async () => {
-    for (const origin of origins) if (await isObjectPort(origin, cluster)) return origin;
+    for (const origin of origins) {
+      const probe = isObjectPort(origin, cluster);
+      if (await Promise.race([probe, pause(PROBE_WAIT_MS)])) return origin;
+      probe.then((isReached) => { if (isReached) reachableOrigin = Promise.resolve(origin); });
+    }
     return "";
   })();
   return reachableOrigin;

@@ -1,7 +1,7 @@
 // A live view of a bucket's changes, newest first, with buttons that turn the change feed on and off.
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
-import { bucketPath, callApi, queryString } from "../../parts/api.js";
+import { bucketPath, callApi, pause, queryString } from "../../parts/api.js";
 import { Badge, Empty, LoadError } from "../../parts/fields.js";
 import { formatSize, fullTime } from "../../parts/format.js";
 import { notifyError } from "../../parts/notices.js";
@@ -24,8 +24,6 @@ const KINDS = {
   restore: ["good", "restore requested"],
   restored: ["good", "restored"],
 };
-
-const pause = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
 
 // Follows new changes to the keys with `prefix`, and returns { changes, error, isLive }. A change of `round` restarts
 // it.
