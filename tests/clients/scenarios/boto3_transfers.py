@@ -129,7 +129,12 @@ def forms() -> None:
 
 def post(form: dict[str, Any], file: tuple[str, bytes], **changed: str) -> Any:
     """Send a form like a browser, with some fields changed."""
-    return http.request("POST", form["url"], fields={**form["fields"], **changed, "file": file})
+    answer = http.request("POST", form["url"], fields={**form["fields"], **changed, "file": file})
+    # After a refused upload, nginx announces keep-alive and then closes the connection. If the next form is already on
+    # its way, a browser sends it again, but urllib3 never repeats a POST.
+    if answer.status >= 400 and answer.headers.get("Server", "").startswith("nginx"):
+        http.clear()
+    return answer
 
 
 if __name__ == "__main__":
