@@ -149,11 +149,16 @@ async def test_a_stream_that_the_user_may_not_list_gets_messages_after_a_timeout
 
 
 async def test_a_memory_alarm_is_named_and_multiplies_neither_connections_nor_events(rabbit):
+    async def connection_states():
+        return (await trio.to_thread.run_sync(rabbit.control, "list_connections", "state")).split()
+
     async with notifying(rabbit, one=rabbit.url) as site:
+        # RabbitMQ can list the closed connection of the test event for another 30 s.
+        await until(connection_states, lambda states: not states)
         await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.00001")
         keys = await write(site, "alarm", 5)
         await degraded_by(site, "the broker blocks all publishers (low on memory); free some memory")
-        assert (await trio.to_thread.run_sync(rabbit.control, "list_connections", "state")).split() == ["blocked"]
+        assert await connection_states() == ["blocked"]
         await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.6")
         await site.delivery(lambda one: not one["lag"])
         assert await copies(rabbit, keys) == [1] * 5
