@@ -44,7 +44,7 @@ def _run(pattern, count, *words):
             elif re.search(pattern, text) and next(matches) == int(count):
                 with open(said, "a") as file:
                     file.write(f"{FROZEN}\n")
-                os.kill(os.getpid(), signal.SIGSTOP)
+                signal.raise_signal(signal.SIGSTOP)  # after os.kill, this thread could still send the request
 
     os.setsid()
     sys.addaudithook(hook)
