@@ -4,7 +4,8 @@ import json
 import os
 import signal
 import subprocess
-from contextlib import contextmanager
+import threading
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from hashlib import md5, sha256
@@ -263,3 +264,25 @@ def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number
             process.send_signal(number)
             assert "Run the same command again to resume" in process.communicate()[1]
         assert (process.returncode, record().running, record().failed.code) == (130, None, "Interrupted")
+
+
+def test_a_run_that_is_interrupted_while_it_starts_a_thread_is_not_left_running(folder, tmp_path, monkeypatch):
+    destination, start = str(tmp_path / "saved"), threading.Thread.start
+
+    def interrupted(thread):
+        start(thread)
+        if thread.name.startswith("ThreadPoolExecutor"):
+            with suppress(TimeoutError):  # the thread gets ahead, as on a busy machine
+                block_until(lambda: record().running, timeout_s=2)
+            raise KeyboardInterrupt
+
+    with (
+        LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
+        connect(cluster.config) as connection,
+    ):
+        record = partial(connection.call, find_backup_record, connection.admin.meta, destination)
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", interrupted)
+            with pytest.raises(KeyboardInterrupt):
+                add.add_backup_run(cluster.config, destination)
+        assert record().running is None

@@ -269,12 +269,14 @@ def _mark_backup_running(
         await trio.to_thread.run_sync(ended.result, abandon_on_cancel=True)
 
     with ThreadPoolExecutor(1) as pool:
+        # Start the thread before it has work: a pool does not wait for a thread whose start was interrupted.
+        pool.submit(lambda: None)
         host = host_name(cluster.admin.config)
         recording = partial(
             run_recorded_backup, cluster.admin.meta, name, work, full=True, scheduled=scheduled, host=host
         )
-        recorded = pool.submit(cluster.call, recording)
         try:
+            recorded = pool.submit(cluster.call, recording)
             either: list[Future[Any]] = [started, recorded]
             wait(either, return_when=FIRST_COMPLETED)
             if not started.done():
