@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import folders
+from tests.procfs import open_files
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -55,7 +56,7 @@ def processes_using(folder):
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            if any(str(link.readlink()).startswith(str(folder)) for link in (process / "fd").iterdir()):
+            if any(name.startswith(str(folder)) for name in open_files(int(process.name))):
                 found.append(process.name)
     return found
 

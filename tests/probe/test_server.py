@@ -34,6 +34,7 @@ from tests.driver import Http, Site, spawn, trilith
 from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.probe.servers import Server
+from tests.procfs import open_files
 from tests.seeded import random_bytes
 from tests.stored import volumes
 
@@ -65,7 +66,10 @@ def command(folder, *words):
 
 def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(folder, capfd):
     def on_disk():
-        return sum(file.stat().st_blocks * 512 for file in folder.rglob("*"))
+        return block_until(
+            lambda: sum(file.stat().st_blocks * 512 for file in folder.rglob("*")),
+            retried=(FileNotFoundError,),  # the server has renamed a file
+        )
 
     (folder / "photos").mkdir(parents=True)
     content, buckets = random_bytes(64 * MIB), "open:download,closed"
@@ -224,7 +228,7 @@ def test_a_fork_looks_like_its_role_and_a_restart_executes_the_installed_program
         block_until((folder / ENDPOINTS_FILE).exists)
         assert is_fork()
         assert "-m api.steward --config" in (process("steward-1") / "cmdline").read_text()
-        assert not any(one.resolve().name == "supervisor.lock" for one in (process("steward-1") / "fd").iterdir())
+        assert not any(name.endswith("/supervisor.lock") for name in open_files(int(process("steward-1").name)))
         command(folder, "process", "restart", "steward-1")
         assert not is_fork()
 

@@ -6,7 +6,6 @@ The name of the small cluster's folder is too long for Unix sockets, so its sock
 import fcntl
 import json
 import os
-import re
 import shlex
 import signal
 import socket
@@ -27,6 +26,7 @@ from cluster.process import process_start_time
 from cluster.work_folder import LOCK_FILE
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
+from tests.procfs import open_files
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -208,16 +208,11 @@ def test_https_needs_a_readable_key(small: LocalCluster, tmp_path: Path) -> None
 
 def listening(pid: int) -> set[tuple[str, int]]:
     """(host, port) of all TCP sockets on which a process listens (proc(5), net/tcp)."""
-    inodes = set()
-    for entry in Path(f"/proc/{pid}/fd").iterdir():
-        found = re.fullmatch(r"socket:\[(\d+)\]", os.readlink(entry))
-        if found:
-            inodes.add(found[1])
-    places = set()
+    files, places = open_files(pid), set()
     for family, table in ((socket.AF_INET, "tcp"), (socket.AF_INET6, "tcp6")):
         for line in Path(f"/proc/{pid}/net/{table}").read_text().splitlines()[1:]:
             fields = line.split()
-            if fields[3] == "0A" and fields[9] in inodes:
+            if fields[3] == "0A" and f"socket:[{fields[9]}]" in files:
                 host, _, port = fields[1].partition(":")
                 words = [bytes.fromhex(host[at : at + 8])[::-1] for at in range(0, len(host), 8)]
                 places.add((socket.inet_ntop(family, b"".join(words)), int(port, 16)))

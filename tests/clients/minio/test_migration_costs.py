@@ -23,6 +23,7 @@ from tests.driver import TRILITH
 from tests.migration.filling import put
 from tests.migration.importing import following
 from tests.migration.stores import ROOT, VARIABLES, Service
+from tests.procfs import children_of
 from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.clients, pytest.mark.bench]
@@ -57,8 +58,7 @@ def filled_volume(parent, name):
 
 
 def family(pid):
-    children = (int(one) for file in Path(f"/proc/{pid}/task").glob("*/children") for one in file.read_text().split())
-    return [pid, *(each for child in children for each in family(child))]
+    return [pid, *(each for child in children_of(pid) for each in family(child))]
 
 
 def cpu_s(pid):

@@ -18,6 +18,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.restored import JOINING_FILE
 from cluster.process import process_start_time
 from tests.ports import own_address
+from tests.procfs import children_of
 
 pytestmark = pytest.mark.probe
 
@@ -40,10 +41,6 @@ def exit_code_after(process: subprocess.Popen[bytes], number: signal.Signals) ->
     return process.returncode
 
 
-def child_of(process: subprocess.Popen[bytes]) -> int:
-    return int("".join(file.read_text() for file in Path(f"/proc/{process.pid}/task").glob("*/children")))
-
-
 def token_for(port: int) -> str:
     return encode_token(JoinToken("127.0.0.1", port, b"c" * 32, b"s" * 16, 0))
 
@@ -63,7 +60,7 @@ def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: P
     )
     os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
     with started("join", token_for(1), str(tmp_path)) as join, (tmp_path / FILE_NAME).open("wb"):
-        supervisor = child_of(join)
+        [supervisor] = children_of(join.pid)
         assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
         assert process_start_time(supervisor) is None
     assert (tmp_path / JOINING_FILE).exists()
@@ -76,7 +73,7 @@ def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, 
     os.mkfifo(tmp_path / FILE_NAME)  # as above
     options = ("--hosts", f"first,{socket.gethostname()}", "--secret-file", str(tmp_path / "secret"))
     with started("host", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
-        supervisor = child_of(host)
+        [supervisor] = children_of(host.pid)
         assert exit_code_after(host, number) == CommandExit.OK
         assert process_start_time(supervisor) is None
 
