@@ -81,17 +81,26 @@ WEIGHTS = (9, 1, 9, 1, 1)
 """How many clients begin with each of BEGUN: the server ends most of them within seconds, but the first and the third
 only after `keep_alive_s`."""
 
+_WITHOUT_IDLE_THREADS = "from trio._core import _thread_cache\n_thread_cache.IDLE_TIMEOUT = 0.05\n"
+"""Trio keeps an idle thread for 10 s, and two periodic jobs of an API coincide every 10 s. With that timeout, an API
+without any client has one or two idle threads by chance."""
+
 
 @pytest.mark.probe
 @pytest.mark.parametrize("seconds", [15, pytest.param(600, marks=pytest.mark.soak)])
-async def test_s26_5000_idle_sockets_leave_no_descriptor_and_no_thread(tmp_path: Path, seconds: int) -> None:
+async def test_s26_5000_idle_sockets_leave_no_descriptor_and_no_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: int
+) -> None:
     """In an API process. Clients come again when it ends their connection; there are more of them than it accepts."""
     raise_open_files_limit()
+    (tmp_path / "sitecustomize.py").write_text(_WITHOUT_IDLE_THREADS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     with running(configuration(tmp_path)) as (process, ready, _):
         port, url = int(ready["object"].rpartition(":")[2]), ready["object"] + "/minio/health/live"
         assert await trio.to_thread.run_sync(status, url) == 200
         await trio.sleep(2)
-        files, workers, most = descriptors(process.pid), threads(process.pid), 0
+        await until(lambda: threads(process.pid) == 1)
+        files, most = descriptors(process.pid), 0
 
         async def be_idle(number: int) -> None:
             [begun] = Random(number).choices(BEGUN, WEIGHTS)
@@ -116,8 +125,9 @@ async def test_s26_5000_idle_sockets_leave_no_descriptor_and_no_thread(tmp_path:
                     if most > 4000:  # the seconds count from here, however busy the machine is
                         idling.deadline = min(idling.deadline, trio.current_time() + seconds)
         assert most > 4000, "they were connected"
-        with trio.move_on_after(30):
-            await until(lambda: descriptors(process.pid) <= files and threads(process.pid) <= workers)
-        more = descriptors(process.pid) - files, threads(process.pid) - workers
-        assert max(more) <= 0, more
+        await until(
+            lambda: (descriptors(process.pid) - files, threads(process.pid) - 1),
+            lambda more: max(more) <= 0,
+            timeout_s=30,
+        )
         assert await trio.to_thread.run_sync(status, url) == 200
