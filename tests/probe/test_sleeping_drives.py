@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,11 @@ def accesses(device):
     """The numbers of reads and writes that a device has completed."""
     fields = (device / "stat").read_text().split()
     return int(fields[0]), int(fields[4])
+
+
+def accessed_since(before, devices):
+    """For each device, whether it was read and whether it was written since it had the `accesses` in `before`."""
+    return [(now[0] > old[0], now[1] > old[1]) for old, now in zip(before, map(accesses, devices), strict=True)]
 
 
 def evict_files(folder):
@@ -109,26 +115,30 @@ def test_a_steward_that_is_stopped_right_after_a_stall_commits_the_time():
 
 
 @pytest.mark.alone  # on a busy machine, a process may stall long enough to count as a fault
-@pytest.mark.parametrize("is_rotational", [True, False])
-def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
+def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder):
     def watch(seconds):
-        before = accesses(device)
+        before = [*map(accesses, devices)]
         for _ in range(seconds // 5):
-            assert server.http("GET", "/minio/health/status", key=False).status == 200
-            assert server.compactions() == 0
+            for server in servers:
+                assert server.http("GET", "/minio/health/status", key=False).status == 200
+                assert server.compactions() == 0
             time.sleep(5)
-        trilith("status", drive, enter=drives.enter)
-        return tuple(after > count for after, count in zip(accesses(device), before, strict=True))
+        for drive in (hdd, ssd):
+            trilith("status", drive, enter=drives.enter)
+        return accessed_since(before, devices)
 
     skip_around_midnight()
-    with Drives(folder) as drives:
-        drive, device = mount_drive(drives, "d", is_rotational=is_rotational)
-        with Server(drive, enter=drives.enter, new=True) as server:
-            server.put(objects := contents(2))
-            assert any(not watch(70)[1] for _ in range(5))
-            Path("/proc/sys/vm/drop_caches").write_text("3")
-            assert watch(70) == (not is_rotational, False)
-            assert not server.lacks(objects)
+    with Drives(folder) as drives, ExitStack() as stack:
+        mounted = mount_drive(drives, "hdd"), mount_drive(drives, "ssd", is_rotational=False)
+        (hdd, ssd), devices = zip(*mounted, strict=True)
+        servers = [stack.enter_context(Server(drive, enter=drives.enter, new=True)) for drive in (hdd, ssd)]
+        objects = contents(2)
+        for server in servers:
+            server.put(objects)
+        assert any(not any(has_written for _, has_written in watch(70)) for _ in range(5))
+        Path("/proc/sys/vm/drop_caches").write_text("3")
+        assert watch(70) == [(False, False), (True, False)]
+        assert not any(server.lacks(objects) for server in servers)
 
 
 @pytest.mark.long
@@ -140,10 +150,9 @@ def test_an_idle_primary_and_its_standby_neither_read_nor_write_their_drives(fol
         return json.loads(run(drive, "standby", "list", "--json"))["standbys"][0]["state"] == "current"
 
     def watch(seconds):
-        """Return for each site whether it has read, and whether it has written."""
         before = [*map(accesses, devices)]
         time.sleep(seconds)
-        return [(now[0] > old[0], now[1] > old[1]) for old, now in zip(before, map(accesses, devices), strict=True)]
+        return accessed_since(before, devices)
 
     skip_around_midnight()
     with Drives(folder) as drives:
