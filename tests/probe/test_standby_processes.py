@@ -62,7 +62,7 @@ def promote(standby, old_hosts, bodies):
 
 
 @pytest.mark.long
-@pytest.mark.sample("1-1-4", "3-1-1", rest="soak")
+@pytest.mark.sample("3-1-1", rest="soak")
 @pytest.mark.parametrize(("hosts", "drives", "standby_drives"), [(1, 1, 4), (1, 4, 1), (3, 1, 1)])
 def test_a_site_moves_to_its_standby_and_back_and_the_second_copy_has_only_the_difference(
     site, hosts, drives, standby_drives

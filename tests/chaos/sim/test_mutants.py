@@ -41,6 +41,7 @@ each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: muta
 
 
 @pytest.mark.long
+@pytest.mark.sample(every=4, rest="soak")
 @pytest.mark.filterwarnings("always:The mutant:UserWarning")
 @each_mutant
 def test_each_planted_fault_is_found(mutant: Mutant) -> None:

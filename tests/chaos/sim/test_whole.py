@@ -90,9 +90,8 @@ def test_a_standby_is_promoted_after_power_cuts_and_a_seed_repeats_exactly(promo
     assert first.digest == again.digest
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.seeded
-@pytest.mark.sample(every=7, rest="soak")
 @pytest.mark.parametrize("number", range(3, 24))
 def test_a_fresh_seed_passes(number):
     ((request, result),) = simulate([SeedRequest(int(os.environ[SIM_SEED]) + number)])
