@@ -200,7 +200,7 @@ def lost_and_named(copy, keys):
     return lost
 
 
-@pytest.mark.sample("4-1", rest="soak")
+@pytest.mark.sample("1-4", "4-1", rest="soak")
 @pytest.mark.parametrize(("count", "copies"), [(1, 4), (4, 1), (1, 20), (4, 20)])
 def test_a_copy_under_writes_has_every_unchanged_object(folder, count, copies):
     folders, target = folders_in(folder, count), folder.with_name("copy")
