@@ -61,12 +61,17 @@ def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None
 
 
 def copy_program(commit: str, folder: Path) -> Path:
-    """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it again."""
+    """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it again.
+
+    The folder also gets the commit's own version of cryptography, because version 51 rejects encryption in place.
+    """
 
     def install(cached: Path) -> None:
         extract_source(commit, cached)
         for unused in ("tests", "docs"):
             shutil.rmtree(cached / unused)
+        pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "install", "--no-deps"]
+        subprocess.run([*pip, f"--target={cached}", "-c", cached / "constraints.txt", "cryptography"], check=True)
         for package in ("api", "chunkd", "cluster", "metaraft"):
             compileall.compile_dir(cached / package, quiet=1)
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from api.core.encryption.cipher import (
     ObjectKey,
     PartKey,
+    apply_stream_into,
     has_hidden_checksums,
     part_numbers_and_sizes,
     with_checksum_values,
@@ -97,7 +98,7 @@ class ReadDecryptor:
                 self._stop = run.stop
             some, rest = rest[: self._stop - offset], rest[self._stop - offset :]
             if self._stream is not None:
-                self._stream.update_into(some, some)
+                apply_stream_into(self._stream, some, some)
             self._at = offset = offset + len(some)
         return piece
 
