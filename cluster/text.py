@@ -1,10 +1,11 @@
-"""Text helpers: decoding of files, JSON errors and escaping, plurals, sizes and durations.
+"""Text helpers: decoding of files and tokens, JSON errors and escaping, plurals, sizes and durations.
 
 Text files are decoded as editors save them: UTF-8, with or without a byte-order mark, or UTF-16 (Notepad, PowerShell).
 JSON errors state the line, instead of msgspec's byte offset. JSON for display has unprintable characters escaped. Sizes
 and durations are parsed and formatted with units.
 """
 
+import base64
 import codecs
 import json
 import re
@@ -33,6 +34,13 @@ class NotJson(ValueError):
 def decode_text(raw: bytes) -> str:
     """Decode UTF-8 or UTF-16 text and remove its byte-order mark. Raises UnicodeDecodeError for other encodings."""
     return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
+
+
+def decode_base64url(text: str) -> bytes:
+    """Decode URL-safe Base64, with or without padding. Raises ValueError for a character that is not Base64."""
+    # The URL-safe functions of `base64` print a warning if a client's text contains `+` or `/`.
+    standard = text.rstrip("=").replace("-", "+").replace("_", "/")
+    return base64.b64decode(standard + "=" * (-len(standard) % 4), validate=True)
 
 
 def to_utf_8(document: bytes) -> bytes:

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
-from cluster.text import decode_json, decode_text, printable_json
+from cluster.text import decode_base64url, decode_json, decode_text, printable_json
 
 
 class Pair(msgspec.Struct):
@@ -58,3 +58,14 @@ def test_two_threads_may_be_the_first_to_decode_a_struct():
 def after_a_pause(kind):
     time.sleep(0.05)
     return kind
+
+
+@pytest.mark.parametrize("text", ["-_8", "-_8=", "+/8="])
+def test_base64url_needs_no_padding_and_prints_no_warning(text):
+    assert decode_base64url(text) == b"\xfb\xff"
+
+
+@pytest.mark.parametrize("text", ["a", "ab!d", "ab=d", "äbcd"])
+def test_other_text_is_not_base64url(text):
+    with pytest.raises(ValueError, match=r"(?i)base64|padding|ASCII"):
+        decode_base64url(text)

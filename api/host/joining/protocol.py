@@ -16,6 +16,7 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, Refused, WireError
 from cluster.local.restored import RestoreRecord
+from cluster.text import decode_base64url
 
 TOKEN_PREFIX = "trilith1."  # noqa: S105 - not a secret
 """The prefix of every join token, which identifies the version of this protocol."""
@@ -169,7 +170,7 @@ def decode_token(text: str) -> JoinToken:
         )
     encoded = text.removeprefix(TOKEN_PREFIX)
     try:
-        raw = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
+        raw = decode_base64url(encoded)
         content, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
         if checksum != _checksum(content):
             raise incomplete

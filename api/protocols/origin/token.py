@@ -10,6 +10,7 @@ import msgspec
 from blake3 import blake3
 
 from cluster.errors import UNDECODABLE, Refused
+from cluster.text import decode_base64url
 
 _PREFIX = "trilith-edge-1."
 
@@ -49,9 +50,9 @@ def parse_token(text: str) -> EdgeToken:
 
 def decode_token(text: str, prefix: str) -> EdgeToken | None:
     """Decode a token that begins with `prefix`, or return None if it is malformed or truncated."""
-    before, _, encoded = text.strip().partition(prefix)
+    before, _, encoded = "".join(text.split()).partition(prefix)  # a pasted token may be wrapped
     try:
-        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=EdgeToken)
+        token = msgspec.msgpack.decode(decode_base64url(encoded), type=EdgeToken)
     except (ValueError, *UNDECODABLE):
         return None
     return None if before or not token.origins else token

@@ -8,13 +8,13 @@ release derived its key from the root key, so that key is accepted too.
 """
 
 import base64
-import binascii
 import hmac
 
 import msgspec
 from blake3 import blake3
 
 from cluster.errors import Refused
+from cluster.text import decode_base64url
 
 _CONTEXT = "trilith 2026 listing cursor v1"
 _MAC_BYTES = 16
@@ -42,9 +42,9 @@ class Cursors:
         try:
             if len(cursor) > _CURSOR_CHARS_MAX:
                 raise ValueError("the cursor is too long")
-            raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
+            raw = decode_base64url(cursor)
             marker = raw[_MAC_BYTES:].decode()
-        except (binascii.Error, ValueError):
+        except ValueError:
             raise _invalid_cursor_error() from None
         if not any(
             hmac.compare_digest(raw[:_MAC_BYTES], _compute_cursor_mac(key, scope, marker)) for key in self._keys

@@ -6,7 +6,6 @@ user or group of that name was last deleted. Memberships, policy attachments and
 
 import hmac
 import re
-from base64 import urlsafe_b64decode
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -32,6 +31,7 @@ from api.operator.minio.config.settings import ldap_settings
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
+from cluster.text import decode_base64url
 
 _IAM_FOLDER = "config/iam"
 _IAM_TOTAL_BYTES_MAX = 256 * MIB
@@ -216,11 +216,9 @@ def _parse_access_key(file: _IamFile) -> ExportedKey | None:
     found = record.credentials
     signed, _, signature = found.session_token.rpartition(".")
     secrets = (found.secret_key, file.volume.root_password or DEFAULT_ROOT)
-    if urlsafe_b64decode(f"{signature}==") not in (
-        hmac.digest(one.encode(), signed.encode(), "sha512") for one in secrets
-    ):
+    if decode_base64url(signature) not in (hmac.digest(one.encode(), signed.encode(), "sha512") for one in secrets):
         raise ValueError("the key's token is not signed with its secret key or with MINIO_ROOT_PASSWORD")
-    claims = msgspec.json.decode(urlsafe_b64decode(f"{signed.partition('.')[2]}=="), type=dict[str, Any])
+    claims = msgspec.json.decode(decode_base64url(signed.partition(".")[2]), type=dict[str, Any])
     if file.revocations.is_grant_revoked(
         f"user {found.parent_user}", parse_time_ns(str(claims.pop(_PARENT_REVOCATION_CLAIM, ""))) + 1
     ):

@@ -7,7 +7,6 @@ token.
 
 import hmac
 import math
-from base64 import urlsafe_b64decode
 from contextlib import suppress
 
 import msgspec
@@ -25,7 +24,7 @@ from api.operator.minio.admin.request import AdminComponents
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Refused, Unavailable
-from cluster.text import decode_json
+from cluster.text import decode_base64url, decode_json
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
 
@@ -89,7 +88,7 @@ class ScrapeHandler:
         """
         services, token = self._parts.iam, request.headers.get("authorization", "").partition(" ")[2].strip()
         try:
-            head, payload, signature = (urlsafe_b64decode(f"{part}==") for part in token.split("."))
+            head, payload, signature = map(decode_base64url, token.split("."))
             digest, claims = _DIGESTS[decode_json(head, _JwtFields).alg], decode_json(payload, _JwtFields)
         except (ValueError, KeyError):
             request.notes.record_denial(

@@ -14,6 +14,7 @@ from api.core.access.policies.document import Policy
 from api.protocols.iam.protocol.arns import validation_error
 from cluster.errors import Corrupt
 from cluster.sealing import Sealer
+from cluster.text import decode_base64url
 
 USER_INFO = "TrilithUserInfo"
 
@@ -29,7 +30,7 @@ def unseal_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
     Raises Refused (ValidationError) if this cluster did not encrypt them for this ID token.
     """
     try:
-        text = sealer.unseal(base64.urlsafe_b64decode(sealed), f"claims {token}")
+        text = sealer.unseal(decode_base64url(sealed), f"claims {token}")
     except (ValueError, Corrupt):
         raise validation_error(f"only the web console can set the parameter {USER_INFO}") from None
     return msgspec.json.decode(text, type=tuple[Claim, ...])

@@ -5,7 +5,6 @@ A URL in a token is never used, and redirects are not followed. Keys are cached,
 an unknown key id.
 """
 
-import base64
 import math
 import re
 from collections.abc import Awaitable, Callable, Mapping
@@ -23,7 +22,7 @@ from cluster.input_files import read_text
 from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outbound_tls_context
-from cluster.text import decode_json
+from cluster.text import decode_base64url, decode_json
 
 if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import TokenIdentity
@@ -245,7 +244,7 @@ def _unverified_issuer(token: str) -> str:
         raise Refused("InvalidIdentityToken", message)
     try:
         _, claims, _ = token.split(".")
-        return decode_json(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)), _IssuerClaim).iss
+        return decode_json(decode_base64url(claims), _IssuerClaim).iss
     except ValueError:
         message = "the web identity token is not a signed JWT; opaque and encrypted tokens are not supported"
         raise Refused("InvalidIdentityToken", message) from None

@@ -10,6 +10,7 @@ import base64
 from blake3 import blake3
 
 from api.protocols.s3.protocol.errors import invalid_argument
+from cluster.text import decode_base64url
 
 _VERSION = b"1"
 _CONTEXT = "trilith 2026 S3 continuation token v1"
@@ -30,7 +31,7 @@ def decode_token(token: str) -> str:
     try:
         if len(token) > _CHARACTERS_MAX:
             raise ValueError("the continuation token is too long")
-        raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
+        raw = decode_base64url(token)
         version, digest, marker = raw[:1], raw[1 : 1 + _DIGEST_BYTES], raw[1 + _DIGEST_BYTES :]
         if version != _VERSION or digest != _token_digest(marker):
             raise ValueError("the continuation token has a wrong version or digest")
