@@ -5,6 +5,7 @@ not change.
 """
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -33,4 +34,7 @@ def test_the_tests_of_the_gate_pass(tmp_path, tests):
     assert subprocess.check_output([sys.executable, "-c", PRINT_SIZES, tmp_path], **options) == "16384 16384\n"
     line = [sys.executable, "-m", "pytest", "--part=quick", "--part=slow", "--tb=short", "--show-capture=no"]
     with short_folder() as folder:  # the paths of sockets have a limit
-        subprocess.run([*line, "-p", "no:cacheprovider", f"--basetemp={folder}/t", tests], check=True, **options)
+        line += ["-p", "no:cacheprovider", f"--basetemp={folder}/t", tests]
+        done = subprocess.run(line, check=False, stdout=subprocess.PIPE, **options)
+    sys.stdout.write(done.stdout)
+    assert done.returncode == 0, re.findall(r"(?m)^(?:FAILED|ERROR) .*", done.stdout)
