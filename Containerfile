@@ -1,8 +1,7 @@
 # Runs a cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
 # Dockerfile is a copy of Containerfile, because Docker looks only for that name by default.
-# The base image is the newest Python for which lmdb has a wheel. Python 3.13 works too, but serves small requests
-# more slowly. The Debian package of a release is built for the Debian release of this image.
-ARG BASE=docker.io/library/python:3.14-slim-trixie
+# The Debian package of a release is built for the Debian release of the base image.
+ARG BASE=docker.io/library/python:3.15-slim-trixie
 
 # The libraries have their own layer, which is rebuilt only if the list of dependencies changes.
 FROM ${BASE} AS requirements
@@ -16,7 +15,8 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
 RUN python3 -m venv /opt/trilith && python3 -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir hatchling
 COPY --from=requirements /requirements.txt /
 COPY constraints.txt /
-RUN /opt/trilith/bin/pip install --no-cache-dir --constraint /constraints.txt --requirement /requirements.txt
+# bonsai is compiled, because its wheel has a copy of libldap, which Debian's security updates would not reach.
+RUN /opt/trilith/bin/pip install --no-cache-dir --no-binary bonsai --constraint /constraints.txt -r /requirements.txt
 
 FROM libraries AS build
 COPY . /source

@@ -1,5 +1,5 @@
 # `make up` runs a cluster, and `make test` runs the tests. `.ci/run` runs everything that CI runs.
-# PYTHON=/path/to/python3.13 chooses the interpreter; DIR=folder chooses where `make up` keeps its data.
+# PYTHON=/path/to/python3.15 chooses the interpreter; DIR=folder chooses where `make up` keeps its data.
 
 VENV := .venv
 BIN := $(VENV)/bin

@@ -9,7 +9,7 @@ import pytest
 BUILDS = {"broken": "exit 1", "plain": 'case "$2" in *optimizations*) exit 1 ;; esac', "optimized": "exit 0"}
 
 PLACE = 'place() { mkdir -p "${2%/*}" && cp "$HOME/$1" "$2"; }'
-UV = '[ "$3" = install ] && place optimized/python3 "$UV_PYTHON_INSTALL_DIR/cpython-3.13.1-linux/bin/python3"'
+UV = '[ "$3" = install ] && place optimized/python3 "$UV_PYTHON_INSTALL_DIR/cpython-3.15.1-linux/bin/python3"'
 CONDA = '[ ! -e "$5" ] && place optimized/python3 "$5/bin/python3"'
 FAILS_LATE = 'place optimized/python3 "$5/bin/python3"; exit 1'
 INSTALLS_JUNK = 'place broken/python3 "$5/bin/python3"'

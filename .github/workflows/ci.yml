@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.13", "3.14"] # the versions of the Debian package and of the images
+        python: ["3.13", "3.15"] # the versions of the Debian package and of the images
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
@@ -38,7 +38,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: sudo .ci/packages quick
       - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" TRILITH_NATIVE_MODULE=required make test-quick
 
@@ -57,7 +57,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python -m pip install --only-binary ":all:" --constraint constraints.txt .
       - run: trilith ls --help
       - run: python tests/laptop/scenario.py

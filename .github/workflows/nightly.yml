@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:
-      image: python:3.14-bookworm # same Python as the release images; .ci/packages uses Debian 12 package names
+      image: python:3.15-bookworm # same Python as the release images; .ci/packages uses Debian 12 package names
       # The tests create namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
     steps:

@@ -32,7 +32,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - uses: azure/setup-helm@v5
       - run: ENGINE=docker IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" TAG="$GITHUB_REF_NAME" make release
       - run: .venv/bin/python -m pytest --no-skips tests/deploy/test_release.py

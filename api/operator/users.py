@@ -273,7 +273,7 @@ async def read_user_details(
     """Read the `rights`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are skipped."""
     keys: list[KeyDetails] = []
     grants: tuple[Grant, ...] = ()
-    permissions = None if user.account else ("all in its own account",)
+    permissions: tuple[str, ...] | None = None if user.account else ("all in its own account",)
     for access_key in access_keys:
         try:
             if not meta.access_revision:  # members at feature level 1 may not support policies

@@ -118,12 +118,10 @@ class RecordCodec(NamedTuple):
 
         The checksum is not verified. The window must hold at least RECORD_BYTES from `at` on.
         """
-        tag: int
-        length: int
         _, tag, length, _, claimed, _, _ = _RECORD.unpack_from(window, at)
         if tag >> 8 != self.tag or claimed != position or length > DATA_BYTES_MAX:
             return None
-        return RECORD_BYTES + length
+        return RECORD_BYTES + int(length)
 
     def decode(self, window: bytes, at: int, position: int) -> Record | None:
         """Decode the record at `window[at:]`. Return None if it is incomplete or invalid."""

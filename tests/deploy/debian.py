@@ -59,7 +59,8 @@ def sources(checkout: Path = ROOT) -> dict[str, Path]:
         for version in (PYTHON, python_of_image(checkout)):
             if not (stamp := wheels / f".complete-{digest(version, _BUILD_TOOLS, constraints.read_text())}").exists():
                 pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels, "--no-deps"]
-                subprocess.run([*pip, "--python-version", version, "-r", constraints, *_BUILD_TOOLS], check=True)
+                pip += ["--no-binary=bonsai", "--python-version", version]
+                subprocess.run([*pip, "-r", constraints, *_BUILD_TOOLS], check=True)
                 stamp.touch()
     return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": wheels}
 

@@ -48,12 +48,12 @@ def downloads_of_uv(folder, *, exist):
     archive, listing = folder / "python.tar.gz", folder / "downloads.json"
     if exist:
         base = Path(sys.base_prefix)
-        files = [*base.glob("bin/python3*"), *base.glob("lib/*.so*"), base / "lib/python3.13"]
+        files = [*base.glob("bin/python3*"), *base.glob("lib/*.so*"), base / "lib/python3.15"]
         excluded = [f"--exclude={name}" for name in ("site-packages/*", "test", "__pycache__", "*.a")]
         line = ["tar", "-c", "-I", "gzip -1", "-f", archive, *excluded, "--transform=s,^,python/,S"]
         subprocess.run([*line, *(file.relative_to(base) for file in files)], cwd=base, check=True)
     build = {"name": "cpython", "arch": {"family": platform.machine()}, "os": "linux", "libc": "gnu"}
-    version = {"major": 3, "minor": 13, "patch": sys.version_info.micro}
+    version = {"major": 3, "minor": 15, "patch": sys.version_info.micro}
     listing.write_text(json.dumps({"only": build | version | {"url": archive.as_uri()}}))
     return str(listing)
 
@@ -62,7 +62,7 @@ def downloads_of_uv(folder, *, exist):
 @pytest.mark.parametrize(
     "installer",
     [
-        pytest.param("uv from PyPI", marks=pytest.mark.skipif(sys.version_info >= (3, 14), reason="needs Python 3.13")),
+        pytest.param("uv from PyPI", marks=pytest.mark.skipif(sys.version_info[1] != 15, reason="needs Python 3.15")),
         pytest.param("micromamba", marks=pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")),
     ],
 )

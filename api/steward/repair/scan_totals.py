@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence, Set
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -36,7 +37,8 @@ def add_plan_to_scan_counts(
 
 def sum_scan_counts(tallies: Sequence[ScanTally]) -> ScanTally:
     """Return the sum of the counters of several scans that cover different chunks."""
-    combined = ScanTally(**{name: sum(getattr(one, name) for one in tallies) for name in _COUNTER_FIELDS})
+    counts: dict[str, Any] = {name: sum(getattr(one, name) for one in tallies) for name in _COUNTER_FIELDS}
+    combined = ScanTally(**counts)
     combined.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
     combined.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))
     combined.names = {

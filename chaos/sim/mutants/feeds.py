@@ -27,7 +27,7 @@ def _(*_: Any) -> None:
 @_feed_mutant("cursor passes a failing key", DeliveryWindow, "cursor")
 def _(original: Any, self: Any) -> int:
     """the stored cursor points at the last change that was read, so the next steward skips an undelivered change"""
-    return max(original.fget(self), self._last.revision if self._last else 0)  # type: ignore[no-any-return]
+    return max(original.fget(self), self._last.revision if self._last else 0)
 
 
 @_feed_mutant("failed change goes last", DeliveryWindow, "fail")

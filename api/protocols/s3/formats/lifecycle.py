@@ -4,6 +4,7 @@ dates. Does no I/O.
 Elements are named like the fields in `api.core.operations.lifecycle.configuration`, except for repeated elements.
 """
 
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -33,7 +34,7 @@ def parse_configuration(document: xml.Node, minimum_size: str | None = None) -> 
 
     Raises Refused: MalformedXML, and the errors of `configuration.parse`.
     """
-    fields = {"Rules": []} | _SHAPE.to_dict(document)
+    fields: dict[str, Any] = {"Rules": []} | _SHAPE.to_dict(document)
     fields.pop("ExpiryUpdatedAt", None)  # MinIO adds this element to its responses, and clients send it back
     if minimum_size is not None:
         fields["TransitionDefaultMinimumObjectSize"] = minimum_size

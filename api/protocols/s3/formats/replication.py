@@ -34,7 +34,7 @@ _SHAPE = DocumentShape(
 def parse_configuration(document: xml.Node) -> Configuration:
     """Parse a `ReplicationConfiguration` document. Raises Refused: MalformedXML, and the errors of
     `configuration.parse`."""
-    fields = {"Rules": []} | _SHAPE.to_dict(document)
+    fields: dict[str, Any] = {"Rules": []} | _SHAPE.to_dict(document)
     return parse(fields | {"Rules": [_drop_empty_elements(rule) for rule in fields["Rules"]]})
 
 

@@ -77,10 +77,10 @@ async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tm
                 spans = [(0, SIZE), (draw.randint(0, around), draw.randint(around + 1, SIZE))]
                 for index, fault in pattern.items():
                     files[index].flip(at) if fault == "corrupt" else files[index].unlink()
-                for start, stop in spans:
-                    read, error = await read_until_error(o, found, start, stop)
-                    assert read == data[start : start + len(read) if error else stop], (pattern, start, stop)
-                    assert error == (None if count <= scheme.m else "NoGoodCopy"), (pattern, start, stop)
+                for start, end in spans:
+                    read, error = await read_until_error(o, found, start, end)
+                    assert read == data[start : start + len(read) if error else end], (pattern, start, end)
+                    assert error == (None if count <= scheme.m else "NoGoodCopy"), (pattern, start, end)
                 for index, fault in pattern.items():
                     files[index].flip(at) if fault == "corrupt" else files[index].write_bytes(valid[index])
         await all_returned(o.disks)

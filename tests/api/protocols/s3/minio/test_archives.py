@@ -88,9 +88,11 @@ def test_s25_decompression_takes_small_steps_and_ends_at_the_limit(monkeypatch):
 
 
 def test_damage_causes_no_other_error_than_a_refusal():
-    chance = Random(1)
+    chance, starts = Random(1), [one.start for one in archives.read_members(TAR)]
     for sent in (STREAM, TAR[:3072], gzip.compress(TAR, mtime=0)) * 300:
         damaged = bytearray(sent)
         damaged[chance.randrange(len(sent))] = chance.randrange(256)
         with suppress(Refused):
-            assert set(files(bytes(damaged)).values()) <= {b"x"}
+            found = list(files(bytes(damaged)).values())  # only compression adds a checksum of the content
+            stored = [b"x" if archives.is_compressed(sent) else damaged[start : start + 1] for start in starts]
+            assert found == stored[: len(found)]
