@@ -170,7 +170,11 @@ def test_an_unknown_version_is_refused_by_name(drives, fields, named):
         ("xl.meta", pack_xl_meta([4, 3, 0], b""), "unknown format 4.3"),
         ("xl.meta", b"XL2 \2\0\0\0", "unknown format b'XL2 \\x02"),
         ("xl.meta", b"XL2 \1\0\3\0\xc6\xff\xff\xff\xff", "the limit is"),
-        ("xl.meta", b"XL2 1   \x81\xa8Versions\x91\x81\xa5V1Obj" + b"\x91" * 1_000_000, "while deserializing an object"),
+        (
+            "xl.meta",
+            b"XL2 1   \x81\xa8Versions\x91\x81\xa5V1Obj" + b"\x91" * 1_000_000,
+            "while deserializing an object",
+        ),
         ("xl.meta", pack_xl_meta([2, 2, 1, [], {"Type": 2, "Hidden": True}], b""), "unknown field `Hidden`"),
     ],
     ids=range(7),
