@@ -516,10 +516,10 @@ class Member:
     def _build_health_report(self) -> MemberReport:
         journal, free = self.journal, self._space.free
         with translate_disk_errors():
-            # The journal's preallocated space also appears used up for a moment while a new segment starts.
-            preallocated = journal.preallocated
-            used_up = self.store.preallocated.is_used_up or (
-                preallocated.is_used_up and not can_preallocate(free, preallocated.piece)
+            # A burst of writes or a new journal segment also uses the space up, until the next piece is allocated.
+            used_up = any(
+                space.is_used_up and not can_preallocate(free, space.piece)
+                for space in (journal.preallocated, self.store.preallocated)
             )
         store = self.store
         short_of_map = store.is_map_full or 100 * store.tree_bytes >= MAP_PERCENT_MAX * store.map_bytes

@@ -534,3 +534,16 @@ def test_a_start_verifies_the_entries_that_are_not_applied_and_no_others():
         spoil(2)
         with pytest.raises(Corrupt, match="invalid record"):
             Member(config, node, identity(config, node.name))
+
+
+async def test_a_burst_that_uses_up_the_preallocated_space_is_no_full_disk(monkeypatch):
+    async with running_members(members=1) as (members, client):
+        member = members.running[1]
+        await client.commit(new_bucket("a"), deadline=soon())
+        await bucket_names(client)  # waits for the transaction
+        member.store._preallocated_end = member.store.used_bytes
+        with monkeypatch.context() as patched:
+            patched.setattr(member, "_space", member._space._replace(free=member.store.preallocated.piece))
+            assert member._build_health_report().room_used_up
+        member._evaluate_health(member._build_health_report())
+        await client.commit(new_bucket("b"), deadline=soon())
