@@ -28,8 +28,12 @@ class Prometheus:
 
     def get(self, path: str, **parameters: str) -> Any:
         """The `data` of a response."""
-        with urllib.request.urlopen(f"{self._url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as response:
-            return json.load(response)["data"]
+        try:
+            with urllib.request.urlopen(f"{self._url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as response:
+                return json.load(response)["data"]
+        except urllib.error.HTTPError as error:  # it holds the open response, such as the 503 of a starting server
+            error.close()
+            raise
 
     def query(self, expression: str) -> list[Sample]:
         """The current value of an expression: labels and values, without those that are not numbers."""

@@ -183,8 +183,9 @@ def check_public_access(aws: Aws, name: str) -> None:
     blocked = dict.fromkeys(("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"), True)
     aws.api("put-public-access-block", bucket=name, public_access_block_configuration=blocked)
     assert aws.api("get-public-access-block", bucket=name)["PublicAccessBlockConfiguration"] == blocked
-    with pytest.raises(urllib.error.HTTPError, match="403"):
+    with pytest.raises(urllib.error.HTTPError, match="403") as refused:
         urllib.request.urlopen(url, timeout=60)
+    refused.value.close()
     public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{name}/*"}
     refused = document(aws.folder / "public.json", public)
     aws.api("put-bucket-policy", bucket=name, policy=refused, refused="AccessDenied")

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from cryptography import x509
@@ -177,6 +178,9 @@ def is_server_ready(folder: Path, minio: ConnectionSettings, processes: Sequence
     try:
         with opener.open(f"{minio.endpoint}/minio/health/cluster", timeout=5):
             return True
+    except HTTPError as error:
+        error.close()
+        return False
     except OSError:
         return False
 

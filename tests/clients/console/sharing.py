@@ -19,7 +19,8 @@ def status(url):
     try:
         fetch(url)
     except HTTPError as error:
-        return error.code
+        with error:
+            return error.code
     return 200
 
 
