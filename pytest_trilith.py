@@ -30,7 +30,7 @@ class Server:
     access_key: str
     secret_key: str
 
-    def __init__(self, process: "subprocess.Popen[bytes]", log: IO[bytes]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], log: IO[bytes]) -> None:
         self._process, self._log = process, log
         self._wait_until_ready()
 

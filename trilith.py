@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Self
 
 __all__ = ["LocalCluster", "__version__", "main"]
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _HERE = Path(__file__).absolute().parent
 # Falls back to the source tree.

@@ -256,7 +256,9 @@ class ChunkServer:
         for name, verdict in zip(names, verdicts, strict=False):
             if verdict == "missing":
                 self._store.record_missing_chunk(name)
-        return _encode(await self._threads.read(lambda: [*map(self._store.locate_replica, names, verdicts)]))
+        return _encode(
+            await self._threads.read(lambda: [*map(self._store.locate_replica, names, verdicts, strict=False)])
+        )
 
     async def _handle_read_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.ReadReport)

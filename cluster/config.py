@@ -408,11 +408,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         )
 
     @property
-    def nodes(self) -> tuple["NodeConfig", ...]:
+    def nodes(self) -> tuple[NodeConfig, ...]:
         """All processes: members, chunk daemons, APIs, stewards."""
         return (*self.member, *self.chunkd, *self.api, *self.steward)
 
-    def node_named(self, name: str) -> "NodeConfig":
+    def node_named(self, name: str) -> NodeConfig:
         """Return the configuration of the node with this name.
 
         Raises Refused (UnknownNode) if there is no such node; the message lists the existing names.

@@ -385,7 +385,7 @@ def describe_inode_shortage(directory: Path) -> str:
     return f"the drive of {directory} has {found.f_favail} inodes free, and {_INODES_MIN} are needed"
 
 
-def _lacks_inodes(found: "os.statvfs_result") -> bool:
+def _lacks_inodes(found: os.statvfs_result) -> bool:
     return found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
 
 

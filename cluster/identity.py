@@ -5,8 +5,6 @@ authenticate with theirs (TLS 1.3), and a peer's name is always that of its cert
 (RFC 5280), so certificates have key identifiers and usages. Key files have mode 0600 and are written atomically.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets
@@ -323,7 +321,7 @@ def has_ca_key(folder: Path) -> bool:
     try:
         key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
         return key.public_key() == x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes()).public_key()
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return False
 
 

@@ -11,7 +11,7 @@ from cluster.limits import BLOCK_BYTES
 
 
 @cache
-def load_isal() -> "ctypes.CDLL | None":
+def load_isal() -> ctypes.CDLL | None:
     """Load ISA-L, or return None if it is not installed. A pyeclib built from source uses the system's library."""
     spec = find_spec("pyeclib")
     bundled = sorted(Path(spec.origin).parents[1].glob("pyeclib.libs/libisal*")) if spec and spec.origin else []

@@ -104,7 +104,7 @@ class LineLogger:
                 self._write_to_pipe(self._file.fileno(), text + b"\n")
             else:
                 os.write(self._file.fileno(), text + b"\n")
-        except (OSError, ValueError):  # ValueError: the file is closed
+        except OSError, ValueError:  # ValueError: the file is closed
             return
 
     def _write_to_pipe(self, descriptor: int, line: bytes) -> None:
@@ -128,7 +128,7 @@ def _is_pipe(file: TextIO | None) -> bool:
     """Return whether the file is a pipe or a socket, such as the socket of the systemd journal."""
     try:
         return file is not None and stat.S_IFMT(os.fstat(file.fileno()).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -79,7 +79,7 @@ def mirror_folders(disk: Path) -> list[MirrorFolder]:
     """List the mirror folders of all clusters and members on a disk. Raises OSError if the disk cannot be read."""
     try:
         names = sorted(os.listdir(disk / MIRRORS))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     found = filter(None, map(_NAME.fullmatch, names))
     return [MirrorFolder(disk, one[1], int(one[2]), one[3], is_partial=bool(one[4])) for one in found]

@@ -43,7 +43,7 @@ def _resolve_and_cache_name(name: str) -> list[str]:
     began = time.monotonic()
     try:
         found = [str(socket_address[0]) for *_, socket_address in socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         found = []
     if name not in _answers or _answers[name][0] <= began:
         _answers[name] = began, found if time.monotonic() - began >= SLOW_S else None

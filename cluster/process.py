@@ -47,7 +47,7 @@ EXTRAS_VARIABLE = "TRILITH_EXTRA_PROCESSES"
 """Environment variable in which the supervisor allows its only API process to start extra processes under load."""
 
 
-def initialize_node(role: str, parser: "ArgumentParser") -> "Namespace":
+def initialize_node(role: str, parser: ArgumentParser) -> Namespace:
     """Parse a node's command line, which always has `--config` and `--node`, and set up its logging and limits."""
     parser.add_argument("--config", required=True, type=Path, metavar="FILE", help="cluster.toml")
     parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in cluster.toml")
@@ -186,7 +186,7 @@ def _read_proc_stat_fields(pid: int) -> list[bytes]:
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     # PermissionError occurs for another user's process if /proc is mounted with hidepid (proc(5)).
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return []
 
 
@@ -215,7 +215,7 @@ def read_pid(file: Path) -> int | None:
         if process_start_time(number) != since:
             return None
         is_own = words[2] == folder_identity(file.parent) if words[2:] else not _process_uses_other_folder(number, file)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return number if is_own else None
 

@@ -73,7 +73,7 @@ class ClusterKeys:
             *(previous.key for previous in self.previous),
         )
 
-    def with_next_key_activated(self, now: datetime) -> "ClusterKeys":
+    def with_next_key_activated(self, now: datetime) -> ClusterKeys:
         """Return the keys after the next key has replaced the current key."""
         assert self.next is not None, "there must be a next key to switch to"
         return ClusterKeys(self.next, None, (PreviousKey(self.current, now), *self.previous))
@@ -89,7 +89,7 @@ class ClusterKeys:
         return "".join(f"{line}\n" for line in lines).encode()
 
     @classmethod
-    def decode(cls, text: str) -> "ClusterKeys":
+    def decode(cls, text: str) -> ClusterKeys:
         """Parse the content of `cluster.key`. Raises ValueError if it is invalid; the message never includes a key."""
         with contextlib.suppress(ValueError):
             return cls(_parse_key(text))  # a file with a single key may have white space within the key
@@ -138,7 +138,7 @@ class DerivedKey:
         self.mark_key = blake3(key, derive_key_context=_MARK_CONTEXT).digest(32)
 
     @cached_property
-    def cipher(self) -> "aead.AESGCM":
+    def cipher(self) -> aead.AESGCM:
         """The AES-GCM cipher. Created on first use, so that a cluster without secrets does not load the library."""
         return aead.AESGCM(self._key)
 

@@ -57,7 +57,7 @@ def read_duplicated_file[T](path: Path, parse: Callable[[bytes], T]) -> T:
     """
     try:
         return parse(decode_checksummed_line(path.read_bytes()))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return parse(decode_checksummed_line(duplicate_file_paths(path)[1].read_bytes()))
     except (OSError, *UNDECODABLE):
         with suppress(FileNotFoundError):

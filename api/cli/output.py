@@ -76,7 +76,7 @@ def format_table(rows: Sequence[Sequence[str]]) -> str:
     """Format the rows as text with aligned columns."""
     cells = [[*map(escape_for_terminal, row)] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
+    return "\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in cells)
 
 
 def describe_space(space: Capacity) -> str:

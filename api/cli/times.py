@@ -144,7 +144,7 @@ def _parse_time_zone(name: str) -> tzinfo | None:
             span = timedelta(hours=int(offset["hours"]), minutes=int(offset["minutes"] or 0))
             return timezone(-span if offset["sign"] == "-" else span)
         return ZoneInfo(name) if "/" in name else None
-    except (ValueError, KeyError, OSError):
+    except ValueError, KeyError, OSError:
         return None
 
 

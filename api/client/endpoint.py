@@ -182,7 +182,7 @@ def _is_supervisor_running(folder: Path) -> bool:
 
     try:
         return read_pid(work_folder_if_running(folder) / RUN_NAME / PID_FILE) is not None
-    except (OSError, Refused):
+    except OSError, Refused:
         return True
 
 

@@ -106,14 +106,14 @@ class Response:
         """Return the next bytes of a streamed body as soon as any arrive. Empty if the stream has ended or broken."""
         try:
             return self._response.read1(PIECE_BYTES)
-        except (http.client.HTTPException, OSError):
+        except http.client.HTTPException, OSError:
             return b""
 
     def read_start_of_body(self, bytes_max: int) -> bytes:
         """Return up to `bytes_max` bytes from the start of the body, or no bytes if reading fails."""
         try:
             return self._response.read(bytes_max)
-        except (http.client.HTTPException, OSError):
+        except http.client.HTTPException, OSError:
             return b""
 
 
@@ -394,7 +394,7 @@ class Client:
         try:
             body = msgspec.json.decode(raw, type=ErrorBody)
         # Errors that occur before a request is parsed are XML, as in S3.
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             code = response.headers.get("X-Error-Code")
             found = _XML_MESSAGE.search(raw)
             from html import unescape  # imported lazily to save memory in every process

@@ -35,7 +35,7 @@ def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, hea
         size = os.fstat(opened.fileno()).st_size
         sources: list[_HashingProgressReader] = []
 
-        def source() -> "_HashingProgressReader":
+        def source() -> _HashingProgressReader:
             opened.seek(0)
             meter.start(target.key, size)
             sources[:] = [_HashingProgressReader(opened.read, meter)]
@@ -59,7 +59,7 @@ def upload_standard_input(
     return _verify_upload(decode(response, dict[str, Any]), source, target)
 
 
-def _verify_upload(stored: dict[str, Any], sent: "_HashingProgressReader", target: Name) -> dict[str, Any]:
+def _verify_upload(stored: dict[str, Any], sent: _HashingProgressReader, target: Name) -> dict[str, Any]:
     """Check the stored object's SHA-256 against the bytes sent, and return `stored`. Raises Corrupt (BadDigest)."""
     if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
         raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")

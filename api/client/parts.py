@@ -168,7 +168,7 @@ class PartUploader:
     def _upload_part(self, client: Client, piece: PartRange) -> str:
         readings: list[_PartReader] = []
 
-        def source() -> "_PartReader":
+        def source() -> _PartReader:
             for previous in readings:
                 previous.undo_progress()
             readings[:] = [self._open_part_reader(piece)]
@@ -182,7 +182,7 @@ class PartUploader:
             raise Corrupt("BadDigest", f"part {piece.number} of {target} was not stored as it was sent")
         return stored.etag
 
-    def _open_part_reader(self, piece: PartRange) -> "_PartReader":
+    def _open_part_reader(self, piece: PartRange) -> _PartReader:
         return _PartReader(self._descriptor, piece, self._meter, self._stopping)
 
 

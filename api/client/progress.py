@@ -16,7 +16,7 @@ def escape_for_terminal(text: str) -> str:
 class ProgressMeter:
     """Reports transferred bytes, or another count, to a progress bar. Does nothing if there is no bar."""
 
-    def __init__(self, progress: "Progress | None") -> None:
+    def __init__(self, progress: Progress | None) -> None:
         self._progress = progress
         self._task = None if progress is None else progress.add_task("", total=None)
 

@@ -184,7 +184,7 @@ def warning_before_host_stop(folder: Path) -> str:
             timeout_s=_STATUS_TIMEOUT_S,
         ) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
-    except (TrilithError, OSError):
+    except TrilithError, OSError:
         return _UNKNOWN_IMPACT_WARNING if has_running_supervisor(work_folder_if_running(folder)) else ""
     if len(facts.hosts) == 1 or facts.leader is None:
         return ""

@@ -63,7 +63,7 @@ def record_address_change(config: Config, new: str | None, peers: tuple[str, ...
     for peer in peers:
         try:
             resolve_listen_address(peer, 0)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             raise Refused(
                 "BadAddress", f"--peer {peer!r} is neither an IP address nor a host name that resolves"
             ) from None

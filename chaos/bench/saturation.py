@@ -74,7 +74,7 @@ class CommandCpuTimes(msgspec.Struct, frozen=True):
     leader_us: list[float] = []
     follower_us: list[float] = []
 
-    def leader_cpu_ratio(self, other: "CommandCpuTimes") -> float:
+    def leader_cpu_ratio(self, other: CommandCpuTimes) -> float:
         """Return the ratio of this leader's CPU time to the leader's CPU time in `other`, as the median over all
         rounds."""
         return median(own / others for own, others in zip(self.leader_us, other.leader_us, strict=True))

@@ -380,7 +380,7 @@ def main() -> None:
                 run_until_signal,
                 partial(_inject_faults_and_unmount, roles, disks, target, extent, int(seed), int(clients)),
             )
-    except (Terminated, KeyboardInterrupt):
+    except Terminated, KeyboardInterrupt:
         sys.exit(1)
     Path(report).write_bytes(msgspec.json.encode(run))
 

@@ -190,7 +190,7 @@ class ExampleRequest:
     body: bytes = b""
     login: AuthMethod = "s3"
 
-    def with_placeholders_filled(self, placeholders: Mapping[str, str]) -> "ExampleRequest":
+    def with_placeholders_filled(self, placeholders: Mapping[str, str]) -> ExampleRequest:
         """Return a copy of the request with each placeholder replaced by its value in `placeholders`."""
 
         def fill(text: str) -> str:

@@ -234,7 +234,7 @@ class FrameFuzzer:
                         ):
                             await stream.send_all(piece)
                         await stream.send_eof()
-        except* (OSError, trio.BrokenResourceError):
+        except* OSError, trio.BrokenResourceError:
             sent.responses["connection closed"] += 1
         except* trio.TooSlowError:
             sent.fault = f"{first.node.name} did not respond within {RESPONSE_TIMEOUT_S:g} s"

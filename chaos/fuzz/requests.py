@@ -192,7 +192,7 @@ class RequestFuzzer:
                     if not may_end:
                         await answered.wait()
                     await stream.send_eof()
-        except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except* OSError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the server closed the connection before all requests were sent
         except* trio.TooSlowError:
             sent.fault = (

@@ -70,7 +70,7 @@ class CachedFiles:
                     return None
             finally:
                 self._disk.close(fd)
-        except (OSError, Corrupt):
+        except OSError, Corrupt:
             return None
         first, known = start // BLOCK_BYTES, self._hash_lists.fingerprints
         found = None if is_encrypted else fingerprints_of(blocks)

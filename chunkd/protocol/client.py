@@ -144,7 +144,7 @@ class ChunkClient:
         self.cached_files = None
         self.on_this_host |= self._channel.is_local
 
-    def for_disk(self, disk_id: bytes) -> "ChunkClient":
+    def for_disk(self, disk_id: bytes) -> ChunkClient:
         """Return a client for the same daemon that expects the disk `disk_id`."""
         node = msgspec.structs.replace(self._node, disk_id=disk_id.hex())
         return ChunkClient(node, self._config, self._me, self._hash_lists)
@@ -670,7 +670,7 @@ class ChunkClient:
         body = messages.FilesRequest(tuple(ids), self.disk_id)
         return (await self._call(Method.POSITIONS, body, messages.ReplicaPositions, deadline)).positions
 
-    async def copy_from(self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float) -> None:
+    async def copy_from(self, chunk_id: bytes, source: ChunkClient, seen: int, *, deadline: float) -> None:
         """Have the daemon copy a chunk from the daemon `source` as background work. Returns once the copy is durable.
 
         Raises the errors of `get` on the source and of `put` on this daemon, and Refused (UnknownNode).
@@ -679,7 +679,7 @@ class ChunkClient:
         await self._send(Method.COPY_FROM, body, deadline)
 
     async def copy_many(
-        self, ids: Sequence[bytes], source: "ChunkClient", seen: int, *, deadline: float
+        self, ids: Sequence[bytes], source: ChunkClient, seen: int, *, deadline: float
     ) -> Sequence[TrilithError | None]:
         """Have the daemon copy chunks from `source`: one chunk of any size, or a batch, which is stored with one sync.
 
@@ -704,7 +704,7 @@ class ChunkClient:
         return errors + [budget_exhausted_error()] * (len(ids) - len(errors))
 
     async def _copy_batch(
-        self, ids: Sequence[bytes], source: "ChunkClient", seen: int, deadline: float
+        self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
         body = messages.CopyManyRequest(tuple(ids), source.name, seen, self.disk_id, str(source.published_address))
         errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline)

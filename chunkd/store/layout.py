@@ -328,7 +328,7 @@ def read_format(directory: Path) -> FolderFormat:
     """
     try:
         found = read_duplicated_file(directory / FORMAT_NAME, _decode_format)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise Refused(
             "NoDisk", f"{directory} is not a disk of Trilith: it has no format file. Is the disk mounted?"
         ) from None

@@ -45,7 +45,7 @@ class PackFile:
         self.fd = disk.open_readonly(path)
         self.has_unreadable = False
 
-    def __enter__(self) -> "PackFile":
+    def __enter__(self) -> PackFile:
         return self
 
     def __exit__(self, *_: object) -> None:

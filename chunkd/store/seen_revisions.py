@@ -98,7 +98,7 @@ class SeenRevisions:
         with self._guard:
             return sum(len(shard.revisions) for shards in self._shards.values() for shard in shards.values())
 
-    def _shard(self, name: ChunkName) -> "RevisionShard":
+    def _shard(self, name: ChunkName) -> RevisionShard:
         return self._shards[name[0]][int.from_bytes(name[1][:2]) % SHARDS]
 
 

@@ -511,7 +511,7 @@ class Store:
     def _open_file(self, name: ChunkName, path: Path, *, remember: bool = True) -> FileChunk | None:
         try:
             fd = self._disk.open_readonly(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
@@ -544,7 +544,7 @@ class Store:
             return None
         try:
             return FileChunk(self._disk, fd, name[1], wait=False)
-        except (BlockingIOError, Corrupt):
+        except BlockingIOError, Corrupt:
             self._disk.close(fd)
             return None
 
@@ -635,7 +635,7 @@ class Store:
                 return False
             try:
                 self.open_chunk(name).close()
-            except (Corrupt, Refused):
+            except Corrupt, Refused:
                 return False
             self.seen.record(name, seen)
             return True
@@ -687,7 +687,7 @@ class Store:
                 return False
             with closing(chunk):
                 return chunk.has_recomputed_header or chunk.is_truncated
-        except (Corrupt, OSError):
+        except Corrupt, OSError:
             return True
 
     def verify_and_quarantine(self, name: ChunkName, *, use_cache: bool = False) -> Verdict:

@@ -12,7 +12,7 @@ def chown_hint(folder: Path) -> str:
     return f"`sudo chown -R {user_name(os.geteuid())} {shlex.quote(str(folder))}`"
 
 
-def passwd_entry(uid: int) -> "pwd.struct_passwd | None":
+def passwd_entry(uid: int) -> pwd.struct_passwd | None:
     """Return the passwd entry of a user id, or None. User ids in a container often have no entry."""
     try:
         return pwd.getpwuid(uid)

@@ -83,7 +83,7 @@ def read_accepted_secrets(config: Config, now: float) -> tuple[AcceptedSecret, .
         found = msgspec.json.decode(file.read_bytes(), type=tuple[AcceptedSecret, ...])
     except FileNotFoundError:
         return ()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise Refused("NoKeys", f"{file} cannot be read") from None
     return tuple(one for one in found if now < one.until_s)
 
@@ -136,7 +136,7 @@ def _has_api_loaded_key_versions(config: Config, name: str, wanted: Versions) ->
     pid = read_pid(config.path(config.run) / f"{name}.pid")
     try:
         recorded = msgspec.json.decode(_loaded_keys_file(config, name).read_bytes(), type=_LoadedKeysRecord)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return pid is None
     if pid is None and process_start_time(recorded.pid) != recorded.since:
         return True

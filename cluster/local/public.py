@@ -13,8 +13,6 @@ host.
 All functions accept the `tls` folder of a host, and block.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import ipaddress

@@ -36,7 +36,7 @@ class LayoutTarget(msgspec.Struct, frozen=True):
     members: dict[str, int]
 
     @classmethod
-    def from_plan(cls, plan: Plan, disks: Mapping[str, str]) -> "LayoutTarget":
+    def from_plan(cls, plan: Plan, disks: Mapping[str, str]) -> LayoutTarget:
         """`disks` has the name of the disk in each folder."""
         drives, weights = plan.after.drives, placement_weights(plan.after)
         return cls(
@@ -46,7 +46,7 @@ class LayoutTarget(msgspec.Struct, frozen=True):
             {disks[one.folder]: one.members for one in drives},
         )
 
-    def is_allowed(self, config: Config, layout: "ServerLayout") -> bool:
+    def is_allowed(self, config: Config, layout: ServerLayout) -> bool:
         """Return whether the target's default agrees with any default that the owner has chosen."""
         return layout.has_automatic_redundancy(config) or self.default == configured_redundancy_scheme(config)
 
@@ -98,7 +98,7 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return whether the planner decides the default: the owner has not changed it, or has set `coded=auto`."""
         return config.coded == "auto" or configured_redundancy_scheme(config) in self.automatic
 
-    def with_target(self, target: LayoutTarget, *, is_automatic: bool) -> "ServerLayout":
+    def with_target(self, target: LayoutTarget, *, is_automatic: bool) -> ServerLayout:
         """Return this layout with the start of a change to `target`."""
         return replace(
             self,
@@ -107,7 +107,7 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
             target=target,
         )
 
-    def with_target_reached(self) -> "ServerLayout":
+    def with_target_reached(self) -> ServerLayout:
         """Return this layout after the end of its change."""
         assert self.target is not None
         default, disks = self.target.default, self.target.members

@@ -55,7 +55,7 @@ def parse_setting_value(config: Config, key: str, text: str) -> Any:
     is_text, is_list = current is None or isinstance(current, str), isinstance(current, list | tuple)
     try:
         value = tomllib.loads(f"value = {text}")["value"]
-    except (tomllib.TOMLDecodeError, RecursionError):
+    except tomllib.TOMLDecodeError, RecursionError:
         value = text
     if is_list and not isinstance(value, list):
         text = value if isinstance(value, str) else text

@@ -48,7 +48,7 @@ def read_standby_record(folder: str | Path) -> StandbyRecord | None:
     """Return the record in a cluster folder, or None if the cluster has never been a standby."""
     try:
         return decode_standby_record(Path(folder, STANDBY_FILE).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -210,7 +210,7 @@ def read_node_key(folder: Path, name: str) -> NodeKey | None:
         return None
     try:
         return key_from_certificate(ssl.PEM_cert_to_DER_cert((folder / f"{name}.pem").read_text("ascii")))
-    except (OSError, ValueError, Refused):
+    except OSError, ValueError, Refused:
         return None
 
 

@@ -117,7 +117,7 @@ class RegistrySigner:
         self._private = private
 
     @cached_property
-    def _key(self) -> "ec.EllipticCurvePrivateKey":
+    def _key(self) -> ec.EllipticCurvePrivateKey:
         with suppress(ValueError):
             if isinstance(key := serialization.load_pem_private_key(self._private, None), ec.EllipticCurvePrivateKey):
                 return key
@@ -151,7 +151,7 @@ def key_from_certificate(certificate: bytes) -> NodeKey:
     return NodeKey(peer_name(certificate), peer_role(certificate), public)
 
 
-def public_bytes(key: "PublicKeyTypes") -> bytes:
+def public_bytes(key: PublicKeyTypes) -> bytes:
     """Encode a public key as the registry stores it: SubjectPublicKeyInfo in DER."""
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
@@ -279,6 +279,6 @@ def _is_valid_signature(sponsor: bytes, signature: bytes, signed: bytes) -> bool
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
         key.verify(signature, signed, ec.ECDSA(hashes.SHA256()))
-    except (ValueError, exceptions.InvalidSignature):
+    except ValueError, exceptions.InvalidSignature:
         return False
     return True

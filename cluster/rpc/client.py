@@ -215,7 +215,7 @@ class Channel:
         trace_id: str,
         space: int,
         file: int | None = None,
-    ) -> "Call":
+    ) -> Call:
         """Send a request without waiting, and return the call. Its outcome is passed to the callback `on_response`
         later.
 
@@ -226,7 +226,7 @@ class Channel:
         call.send(method, body, trace_id_to_bytes(trace_id), space, file)
         return call
 
-    def _connected_session(self) -> "_Session":
+    def _connected_session(self) -> _Session:
         if self._session is None or self._session.is_closed:
             raise connection_lost_error(
                 self.peer, sent=False, reason=self.failure or "no connection attempt has finished yet"

@@ -118,7 +118,7 @@ class Reply(msgspec.Struct, eq=False):
     dropped.
     """
 
-    _session: "_Session"
+    _session: _Session
     _request_id: int
     _given: bool = False
     on_given: Callable[[TrilithError | None], None] | None = None

@@ -30,7 +30,7 @@ _PROTOCOL = "http/protobuf"
 _log = get_logger("tracing")
 
 
-def open_exporter(role: str, node: str) -> "SpanExporter | None":
+def open_exporter(role: str, node: str) -> SpanExporter | None:
     """Return the exporter of this process, or None if no collector is set or traces are switched off.
 
     If tracing cannot work, this logs a warning and returns None. It is not an error, because the variables may be meant
@@ -80,7 +80,7 @@ def _sampling_ratio() -> float:
     raise ValueError(f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
 
 
-def wrap_service_with_tracing(service: Service, spans: "SpanExporter | None") -> Service:
+def wrap_service_with_tracing(service: Service, spans: SpanExporter | None) -> Service:
     """Wrap a service so that it exports a span for each call that is part of a traced request."""
     if spans is None:
         return service

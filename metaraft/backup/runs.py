@@ -59,7 +59,7 @@ class RecordedBackupRun:
         while self.revision:
             try:
                 await self.meta.commit(ReportBackup(self.destination, self.revision, self.progress))
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 if trio.current_time() > deadline:
                     raise
                 await trio.sleep(1)

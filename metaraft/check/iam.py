@@ -74,7 +74,7 @@ def compute_index_rows(rows: Reader) -> dict[bytes, bytes]:
     return _compute_expected_rows(rows).rows
 
 
-def _compute_expected_rows(rows: Reader) -> "_ExpectedIndexRows":
+def _compute_expected_rows(rows: Reader) -> _ExpectedIndexRows:
     expected = _ExpectedIndexRows()
     for entity in all_entities(rows):
         expected.add(entity)

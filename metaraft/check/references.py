@@ -149,7 +149,7 @@ def _iter_stored_reference_counts(rows: Reader, space: int) -> Iterator[tuple[by
         yield key[_SPACE_PREFIX_BYTES:], decode_stripe(value).count
 
 
-def _iter_chunk_references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
+def _iter_chunk_references(rows: Reader, space: int, usage: _UsageSums | None = None) -> Iterator[bytes]:
     """Yield the encoded redundancy scheme and id of the referenced chunk, once for each reference. Also add the live
     versions to `usage`."""
     for key, value in chain(_scan_space_rows(rows, space, Kind.VERSION), _scan_space_rows(rows, space, Kind.PAST)):

@@ -127,7 +127,7 @@ class NoticeEncoder:
 
     def encode(
         self,
-        status: "CoreStatus",
+        status: CoreStatus,
         applied: int,
         unapplied_keys: int,
         now: float,

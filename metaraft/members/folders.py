@@ -43,7 +43,7 @@ def read_folder_incarnation(folder: Path) -> str:
     """Return the incarnation (the id of the member's data) in a member's folder, or the empty string if it has none."""
     try:
         return read_incarnation(Disk(), folder / "journal")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""
 
 

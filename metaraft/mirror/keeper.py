@@ -709,7 +709,7 @@ class MirrorKeeper:
     async def _compare_mirror_with_journal(self, drive: MirrorDrive, folder: MirrorFolder) -> MirrorWriter | None:
         try:
             mirror = MirrorWriter(drive, folder, await drive.run_in_thread(read_stored_mirror, folder), self._journal)
-        except (Corrupt, Refused, OSError):
+        except Corrupt, Refused, OSError:
             index = 0
             # Even a damaged mirror may have entries that the member lacks, which a recovery can salvage.
             with suppress(Corrupt, OSError):

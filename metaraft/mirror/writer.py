@@ -209,7 +209,7 @@ class MirrorWriter:
             await self._update_metadata_locked(verified_s=time.time())
             self.folder = await self.drive.run_in_thread(lambda: self.folder.rename(is_partial=False))
 
-    async def publish_in_place_of(self, old: "MirrorWriter") -> None:
+    async def publish_in_place_of(self, old: MirrorWriter) -> None:
         """Make this metadata mirror visible to readers by moving it into the folder of the `old` mirror on the same
         disk, and stop writing `old`.
 

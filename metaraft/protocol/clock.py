@@ -81,15 +81,15 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     added: ClassVar = {"paused_ms": 4, "set_ms": DATE_RANGES_LEVEL, "ranges": DATE_RANGES_LEVEL}
 
-    def advanced_by(self, reading: ClockReading) -> "Clock":
+    def advanced_by(self, reading: ClockReading) -> Clock:
         """Return the clock state after applying a log entry that carries this reading of the leader's clocks."""
         return Clock(reading.wall_ms, self.counted_ms + reading.elapsed_ms, self.paused_ms, self.set_ms, self.ranges)
 
-    def after(self, elapsed_ms: int) -> "Clock":
+    def after(self, elapsed_ms: int) -> Clock:
         """Return the clock as it will be when the cluster has run for `elapsed_ms` more."""
         return self.advanced_by(ClockReading(self.wall_ms + elapsed_ms, elapsed_ms))
 
-    def with_downtime_counted(self) -> "Clock":
+    def with_downtime_counted(self) -> Clock:
         """Return the clock with the cluster's downtime recorded in `paused_ms`, unless that downtime is too long to
         count without an operator's confirmation. This is the rule for a synchronized clock at levels 4 to 6."""
         if self.expiry_clock.unconfirmed_wall_offset_ms > PAUSE_MS_MAX:
@@ -97,7 +97,7 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return Clock(self.wall_ms, self.counted_ms, max(0, self.unconfirmed_wall_offset_ms))
 
     @property
-    def expiry_clock(self) -> "Clock":
+    def expiry_clock(self) -> Clock:
         """The clock by which lifecycle rules expire objects and by which abandoned uploads expire. It includes the
         cluster's downtime."""
         return Clock(self.wall_ms, self.counted_ms + self.paused_ms)

@@ -202,7 +202,7 @@ class Subscription(msgspec.Struct, frozen=True, array_like=True):
         return self.subscriber.name
 
     @property
-    def id(self) -> "SubscriptionId":
+    def id(self) -> SubscriptionId:
         return SubscriptionId(self.bucket_id, self.subscriber.name)
 
 

@@ -124,7 +124,7 @@ class Counts(msgspec.Struct):
         self.replaced += old is not None
         self.bytes += new.size
 
-    def __add__(self, other: "Counts") -> "Counts":
+    def __add__(self, other: Counts) -> Counts:
         pairs = zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)
         return Counts(*(mine + theirs for mine, theirs in pairs))
 

@@ -278,7 +278,7 @@ class AssembledBody(msgspec.Struct, frozen=True, array_like=True, dict=True, tag
     added: ClassVar = {"compressed": 4, "saved_bytes": 4}
 
     @classmethod
-    def from_parts_metadata(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
+    def from_parts_metadata(cls, upload_id: bytes, heads: list[PartHead]) -> Self:
         """Build the body of a completed upload from the metadata (`PartHead`) of its parts."""
         parts = tuple((head.number, head.size) for head in heads)
         return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))

@@ -80,7 +80,7 @@ class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     order_ms: int
 
-    def is_newer_than(self, other: "VersionOrigin") -> bool:
+    def is_newer_than(self, other: VersionOrigin) -> bool:
         """Return whether this version is newer than `other`. All clusters apply the same rule, so they converge on the
         same version."""
         if self.source == other.source:

@@ -164,7 +164,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             return incarnation in self.assignments[slot].retired
         return slot in self.removed
 
-    def with_change(self, change: Change, index: int) -> "Membership":
+    def with_change(self, change: Change, index: int) -> Membership:
         """Return the membership that results from `change` at log entry `index`.
 
         A change that does not apply to this membership leaves the assignments as they are.

@@ -181,7 +181,7 @@ class ScannedLog:
                 at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
         return found + [fingerprint_log_entry(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
-    def conflicts_with(self, other: "ScannedLog") -> bool:
+    def conflicts_with(self, other: ScannedLog) -> bool:
         """Return whether this log has different data than `other` for the last shared entry of any term.
 
         That happens if a member was reset to an older state and continued from there, reusing indexes and terms. Raises
@@ -203,14 +203,14 @@ class RaftHistoryEvidence(NamedTuple):
     committed: Sequence[Landmark]
     log: ScannedLog
 
-    def conflicts_with(self, other: "RaftHistoryEvidence") -> bool:
+    def conflicts_with(self, other: RaftHistoryEvidence) -> bool:
         """Return whether the two log histories conflict, which means that one is from a fork (a copy of the cluster
         that has run on its own). Raises the errors of `EntrySpan.entries`."""
         if histories_conflict(self.committed, other.committed) or self.log.conflicts_with(other.log):
             return True
         return self._has_conflicting_data(other) or other._has_conflicting_data(self)
 
-    def _has_conflicting_data(self, other: "RaftHistoryEvidence") -> bool:
+    def _has_conflicting_data(self, other: RaftHistoryEvidence) -> bool:
         """Return whether this log has an entry with the same index and term as one of `other`'s committed entries, but
         with different data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):

@@ -76,7 +76,7 @@ def consistent_log_spans(sources: Sequence[MetadataSource], preferred: MetadataS
         for one in sorted(sources, key=lambda one: one.end, reverse=True):
             if one is not preferred and not any(map(one.log.conflicts_with, logs)):
                 logs.append(one.log)
-    except (Corrupt, OSError):
+    except Corrupt, OSError:
         if not _drop_unreadable_entries(sources):
             raise
         return consistent_log_spans(sources, preferred)

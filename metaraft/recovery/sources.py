@@ -141,7 +141,7 @@ class MetadataSource:
             else self._yield_entries_until_damage(find_longest_replayable_range(self.log.spans, start).entries())
         )
 
-    def has_forked_from(self, other: "MetadataSource") -> bool:
+    def has_forked_from(self, other: MetadataSource) -> bool:
         """Return whether the log histories of two sources of metadata have diverged. Returns False if a source can no
         longer be read."""
         with suppress(Corrupt, OSError):

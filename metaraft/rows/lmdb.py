@@ -174,7 +174,7 @@ def used_bytes(env: lmdb.Environment) -> int:
     return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
 
 
-def used_tree_page_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
+def used_tree_page_bytes(rows: lmdb.Environment | lmdb.Transaction[Any]) -> int:
     """Return the size of the pages that hold rows, plus the two header pages. This is the size of a compacted copy."""
     found = rows.stat()
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
@@ -230,7 +230,7 @@ class LmdbReader:
 class LmdbRows(LmdbReader):
     """Implements `Rows` on one LMDB write transaction. Every change updates `set_hash`, the hash over all rows."""
 
-    def __init__(self, txn: "lmdb.Transaction[Any]", set_hash: int) -> None:
+    def __init__(self, txn: lmdb.Transaction[Any], set_hash: int) -> None:
         super().__init__(txn)
         self._sum = set_hash
         self._summed = 0  # number of entries of `changes` that are already included in `_sum`

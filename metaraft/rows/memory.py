@@ -24,7 +24,7 @@ class MemoryRows:
     def __repr__(self) -> str:
         return f"MemoryRows({len(self)} rows)"
 
-    def copy(self) -> "MemoryRows":
+    def copy(self) -> MemoryRows:
         other = MemoryRows()
         other._values = dict(self._values)
         other._keys = list(self._keys)

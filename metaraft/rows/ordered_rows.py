@@ -33,7 +33,7 @@ class PrefetchingReader:
     stops the prefetching.
     """
 
-    def __init__(self, tree: Tree, txn: "lmdb.Transaction[Any]", root: Root | None = None) -> None:
+    def __init__(self, tree: Tree, txn: lmdb.Transaction[Any], root: Root | None = None) -> None:
         self._tree = tree
         self._txn = txn
         self._root: Root | None = None

@@ -98,6 +98,9 @@ SCHEMA = 1
 LEVEL = 7
 """The highest feature level that this release supports."""
 
+LEVEL_MIN = 7
+"""The lowest feature level at which this release serves. A store below it raises itself at its start."""
+
 REVISION_MAX = (1 << 64) - 1
 DISK_ID_BYTES = 16
 CHUNK_ID_BYTES = 32

@@ -110,25 +110,25 @@ class ThreadReader(GapVerifyingReader):
         return read(min(lookups, rows_max))
 
 
-def as_bytes_transaction(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
+def as_bytes_transaction(txn: lmdb.Transaction[memoryview]) -> lmdb.Transaction[bytes]:
     """Wrap a transaction that returns memory views so that it returns bytes. The wrapper supports only the methods that
     a scan needs."""
     return cast("lmdb.Transaction[bytes]", _BytesTransaction(txn))
 
 
 class _BytesTransaction:
-    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
+    def __init__(self, txn: lmdb.Transaction[memoryview]) -> None:
         self._txn = txn
 
     def get(self, key: bytes) -> bytes | None:
         return None if (value := self._txn.get(key)) is None else _preload_and_copy_value(value)
 
-    def cursor(self) -> "_BytesCursor":
+    def cursor(self) -> _BytesCursor:
         return _BytesCursor(self._txn.cursor())
 
 
 class _BytesCursor:
-    def __init__(self, cursor: "lmdb.Cursor[memoryview]") -> None:
+    def __init__(self, cursor: lmdb.Cursor[memoryview]) -> None:
         self._cursor = cursor
         self.set_range = cursor.set_range
 

@@ -83,7 +83,7 @@ class _BranchPage:
         try:
             pointers, sizes = view[PAGE_HEADER.size :][:lower].cast("H").tolist(), view[_KEY_OFFSET - 2 :].cast("H")
             ends = {at + sizes[at >> 1] + 9 & ~1 for at in pointers}  # node sizes are rounded up to an even number
-        except (IndexError, TypeError):
+        except IndexError, TypeError:
             raise _damaged_page_error(number, _WRONG_STRUCTURE) from None
         # The nodes fill the page exactly if each node, and the end of the page, directly follows exactly one node or
         # the free space.
@@ -162,7 +162,7 @@ class Tree:
                 if not 0 < (found.value or 0) - self.address < info["map_size"]:
                     raise _damaged_page_error(0, "names an address")
 
-    def begin(self) -> tuple["lmdb.Transaction[memoryview]", "GapVerifier"]:
+    def begin(self) -> tuple[lmdb.Transaction[memoryview], GapVerifier]:
         """Begin a read transaction, and return it together with a verifier for its tree.
 
         Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error if LMDB fails.
@@ -300,7 +300,7 @@ class Tree:
                 if lower and (own, kind, at) == (number, LEAF, len(body)):
                     first, last = pointers[0], pointers[-1]
                     return body[first + 8 :][: unpack(body, first)[2]], body[last + 8 :][: unpack(body, last)[2]]
-        except (struct.error, TypeError):
+        except struct.error, TypeError:
             pass
         raise _damaged_page_error(number, _WRONG_STRUCTURE)
 

@@ -26,7 +26,7 @@ class UncommittedRows(NamedTuple):
     values: Mapping[bytes, bytes | None]
     keys: Sequence[bytes]
 
-    def updated(self, executed: int, changes: Mapping[bytes, bytes | None]) -> "UncommittedRows":
+    def updated(self, executed: int, changes: Mapping[bytes, bytes | None]) -> UncommittedRows:
         """Return a copy that includes later changes."""
         new_keys = [key for key in changes if key not in self.values]
         return UncommittedRows(executed, {**self.values, **changes}, sorted([*self.keys, *new_keys]))

@@ -41,7 +41,7 @@ class GapVerifyingReader:
 
     def __init__(
         self,
-        txn: "lmdb.Transaction[memoryview]",
+        txn: lmdb.Transaction[memoryview],
         gaps: GapVerifier,
         check_at: float = inf,
         check: Callable[[], float] = lambda: inf,
@@ -137,7 +137,7 @@ class GapVerifyingReader:
         `Tree.split_keys`)."""
         return self._gaps.split_keys(start, stop, count)
 
-    def _seek_and_verify_previous_row(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
+    def _seek_and_verify_previous_row(self, cursor: lmdb.Cursor[memoryview], start: bytes) -> bool:
         """Move the cursor to the first row at or after `start`, and verify the preceding row. Returns whether there is
         such a first row."""
         is_found = cursor.set_range(start)
@@ -159,7 +159,7 @@ class _LastLookup:
 
     __slots__ = ("cursor", "high", "limit", "low")
 
-    def __init__(self, cursor: "lmdb.Cursor[memoryview]", kind: bytes) -> None:
+    def __init__(self, cursor: lmdb.Cursor[memoryview], kind: bytes) -> None:
         self.cursor = cursor
         self.low = self.high = b""
         self.limit = kind.rstrip(b"\xff") and prefix_range_end(kind)
@@ -168,7 +168,7 @@ class _LastLookup:
 class _LastLookupByKind(dict[bytes, _LastLookup]):
     """The state of the latest lookup for each kind of row, indexed by the first byte of the key."""
 
-    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
+    def __init__(self, txn: lmdb.Transaction[memoryview]) -> None:
         self._txn = txn
 
     def __missing__(self, kind: bytes) -> _LastLookup:
@@ -186,7 +186,7 @@ class GapVerifyingRows(LmdbRows):
     that a lookup has just missed, for ascending inserts, or for lookups of a kind that has no rows.
     """
 
-    def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: GapVerifier) -> None:
+    def __init__(self, txn: lmdb.Transaction[memoryview], set_hash: int, gaps: GapVerifier) -> None:
         super().__init__(txn, set_hash)
         self._buffers = txn
         self._gaps = gaps
@@ -275,7 +275,7 @@ class GapVerifyingRows(LmdbRows):
             self._verify_rebuilt_pages(key, pages, 0)
         return stored
 
-    def _verify_rebuilt_pages(self, key: bytes, pages: "lmdb._StatDict", leaf: int) -> None:
+    def _verify_rebuilt_pages(self, key: bytes, pages: lmdb._StatDict, leaf: int) -> None:
         """Verify the pages that a write has split or merged. `leaf` is the page number of the key's leaf, or 0 if it is
         unknown."""
         before, self._pages = self._pages, pages

@@ -78,7 +78,7 @@ class RowBatchReader:
         """The total size of the `rows` in the latest batch."""
 
     def read(
-        self, txn: "lmdb.Transaction[bytes]", ordered: PrefetchingReader, keys: Iterable[bytes], is_all: bool
+        self, txn: lmdb.Transaction[bytes], ordered: PrefetchingReader, keys: Iterable[bytes], is_all: bool
     ) -> RowBatch:
         """Read the next batch in the transaction `txn`.
 
@@ -183,7 +183,7 @@ def write_row_batches_to_file(file: Path, batches: Sequence[RowBatch], *, syncs:
     return size
 
 
-def _write_batch(txn: "lmdb.Transaction[bytes]", batch: RowBatch) -> None:
+def _write_batch(txn: lmdb.Transaction[bytes], batch: RowBatch) -> None:
     for key, stored in batch.changes:
         txn.delete(key)  # deletes first, because LMDB leaks pages if a long value is overwritten with a shorter one
         if stored is not None:

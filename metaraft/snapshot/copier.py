@@ -71,7 +71,7 @@ class DatabaseCopier:
         self._allowed_at = 0.0  # the time from which the rate limit allows the next step of a database copy
 
     @contextmanager
-    def begin_copy(self, purpose: CopyPurpose) -> Iterator["DatabaseCopy"]:
+    def begin_copy(self, purpose: CopyPurpose) -> Iterator[DatabaseCopy]:
         """Start a new copy and yield it. The member's status lists the copy until the context exits."""
         self.copies.append(copy := DatabaseCopy(self, purpose))
         try:

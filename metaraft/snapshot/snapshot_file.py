@@ -90,7 +90,7 @@ async def verify_snapshot_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes
 
 
 @contextlib.contextmanager
-def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
+def open_snapshot(file: Path) -> Iterator[lmdb.Transaction[bytes]]:
     """Open a read transaction directly on a snapshot file, without changing the file or creating any file next to
     it."""
     with translate_lmdb_errors(file), contextlib.closing(open_file_read_only(file)) as env, env.begin() as txn:

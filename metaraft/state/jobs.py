@@ -209,7 +209,7 @@ def _rename_steps_over_quota(counters: Counters, job: BucketJob, steps: tuple[Jo
     views = BucketView(rows, source, None), BucketView(rows, target, None)
     reasons = {
         one.key: forecast.reserve_quota_for_step(
-            *map(current_object_in_view, views, (one.key, scope.target_key(one.key)))
+            *map(current_object_in_view, views, (one.key, scope.target_key(one.key)), strict=True)
         )
         for one in steps
     }
@@ -332,7 +332,7 @@ class JobStepApplier:
         """Apply a job's step for one object key, and add the outcome to `counts`. Returns the error if the step cannot
         be applied, or None."""
         key = self.scope.target_key(step.key)
-        source, old = map(current_object_in_view, self.source_and_target_views(), (step.key, key))
+        source, old = map(current_object_in_view, self.source_and_target_views(), (step.key, key), strict=True)
         if version_fingerprint(source) != step.source and self.scope.point is not None:
             return refused("NoSuchKey", "the key has been erased from the past")
         if (version_fingerprint(source), version_fingerprint(old)) != (step.source, step.target):

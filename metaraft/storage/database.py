@@ -123,7 +123,7 @@ _encode = msgspec.msgpack.Encoder().encode
 class _OpenTransaction(msgspec.Struct):
     """An open write transaction, with its rows and the index and term of the last entry executed in it."""
 
-    txn: "lmdb.Transaction[memoryview]"
+    txn: lmdb.Transaction[memoryview]
     rows: LmdbRows
     applied: int
     term: int
@@ -331,7 +331,7 @@ class Store:
             os.close(self.lock_table)
         os.close(self._lock)
 
-    def swap_files_with(self, other: "Store") -> None:
+    def swap_files_with(self, other: Store) -> None:
         """Swap files with `other`, a database with the same rows. Neither may be applying entries. Blocks.
 
         Afterwards the only use of `other` is to close it, once `has_open_readers` is false.
@@ -457,7 +457,7 @@ class Store:
             self._thread.call(begin)
         return self._thread
 
-    def _abort_transaction(self, txn: "lmdb.Transaction[memoryview]") -> None:
+    def _abort_transaction(self, txn: lmdb.Transaction[memoryview]) -> None:
         if self._is_in_thread:
             self._thread.call(txn.abort)
         else:
@@ -674,7 +674,7 @@ def _including[*A, T](
 
 
 def _initialize_rows(
-    txn: "lmdb.Transaction[bytes]", directory: Path, origin: DatabaseOrigin | None, founding_level: int
+    txn: lmdb.Transaction[bytes], directory: Path, origin: DatabaseOrigin | None, founding_level: int
 ) -> LmdbRows:
     if origin is None:
         rows = LmdbRows(txn, 0)

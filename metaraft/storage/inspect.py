@@ -130,7 +130,7 @@ def read_fingerprints_including_last_applied(rows: Reader, stored: DatabaseIdent
     return (*read_entry_fingerprints(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
-def verify_all_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
+def verify_all_rows(txn: lmdb.Transaction[bytes]) -> ScrubResult:
     """Read all rows, and compare their combined checksum with the stored one. Only that comparison reveals missing
     rows.
 

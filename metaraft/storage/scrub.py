@@ -288,7 +288,7 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _verify_rows_until(txn: "lmdb.Transaction[bytes]", position: bytes, until: float) -> tuple[bytes | None, int, int]:
+def _verify_rows_until(txn: lmdb.Transaction[bytes], position: bytes, until: float) -> tuple[bytes | None, int, int]:
     """Verify rows from the key `position` on, until the time `until`.
 
     Return the next key (None at the end of the database), the number of rows, and the sum of their hashes.

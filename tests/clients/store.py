@@ -28,7 +28,7 @@ from tests.seeded import random_bytes
 
 
 @contextmanager
-def running_store(*, https: bool = True, **sections: Any) -> Iterator["Store"]:
+def running_store(*, https: bool = True, **sections: Any) -> Iterator[Store]:
     """A cluster with these sections of cluster.toml. It has an API for HTTP, and one for HTTPS as `localhost`."""
     with short_folder(DISK) as folder:
         roles = ClusterProcesses(init_cluster(folder / "c"))

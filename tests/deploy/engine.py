@@ -111,7 +111,7 @@ class Engine:
         self.removals.callback(self, kind, "rm", "--force", name)
         return name
 
-    def start(self, *words) -> "Container":
+    def start(self, *words) -> Container:
         """Start a container in the background. The words are options of `docker run`, the image and its command."""
         container = Container(self, _new_name())
         self.removals.callback(container.remove)
@@ -123,7 +123,7 @@ class Engine:
         self.removals.callback(Container(self, name := _new_name()).remove)
         return self("run", "--rm", "--interactive", "--pull=never", f"--name={name}", *words, **options)
 
-    def compose(self, file: Path, folder: Path, image: str, **variables: str) -> "Compose":
+    def compose(self, file: Path, folder: Path, image: str, **variables: str) -> Compose:
         """A project that has not started. All its services use `image`, and its relative paths begin at `folder`."""
         project = Compose(self, file, folder, variables)
         for service in project("config", "--services").split():

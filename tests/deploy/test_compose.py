@@ -32,7 +32,7 @@ def probe(host, check):
         with closing(http.client.HTTPConnection("127.0.0.1", PORTS[host], timeout=30)) as connection:
             connection.request("GET", f"/minio/health/{check}")
             return connection.getresponse().status
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
 
 

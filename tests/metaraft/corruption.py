@@ -41,14 +41,14 @@ def miscount_users(store: Path) -> None:
 
 
 @contextmanager
-def writing(store: Path) -> "Iterator[lmdb.Transaction[bytes]]":
+def writing(store: Path) -> Iterator[lmdb.Transaction[bytes]]:
     """A write transaction of LMDB itself on a closed database."""
     opened = lmdb.open(str(store), map_size=64 * MIB, lib_version=LMDB_MAJOR, create=False)
     with opened as env, env.begin(write=True) as txn:
         yield txn
 
 
-def _get(txn: "lmdb.Transaction[bytes]", key: bytes) -> bytes:
+def _get(txn: lmdb.Transaction[bytes], key: bytes) -> bytes:
     stored = txn.get(key)
     assert stored is not None
     return stored

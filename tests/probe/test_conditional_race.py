@@ -65,7 +65,7 @@ class Racers:
         def send() -> HttpResponse:
             try:
                 return self._http.s3("PUT", target, body, named)
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return HttpResponse(503, {}, b"no response")
 
         reply = block_until(send, lambda reply: reply.status != 503, timeout_s=OUTCOME_S)

@@ -137,7 +137,7 @@ def raw_get(http_to: Http, path: str) -> tuple[int, bytes]:
         reply = http_to("GET", path)
     except http.client.IncompleteRead as error:
         return 200, error.partial
-    except (http.client.HTTPException, ConnectionError):
+    except http.client.HTTPException, ConnectionError:
         return 200, b""
     return reply.status, reply.body
 

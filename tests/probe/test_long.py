@@ -56,7 +56,7 @@ def test_64_slow_uploads_use_less_than_320_mib_of_memory(roles: ClusterProcesses
                 raw.settimeout(0.05)
                 try:
                     raw.send(bytes(100_000))
-                except (TimeoutError, OSError):
+                except TimeoutError, OSError:
                     continue
         assert roles.resident_bytes("api-1") - baseline < 320 * 1024 * 1024
     finally:

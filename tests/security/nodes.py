@@ -104,7 +104,7 @@ async def response(node: Node, me: NodeIdentity | None, sent: bytes) -> bytes:
     with trio.fail_after(30):
         try:
             return await (_plain_response(node, sent) if me is None else _response(node, me, sent))
-        except (Refused, Unavailable, trio.BrokenResourceError):
+        except Refused, Unavailable, trio.BrokenResourceError:
             return b""
 
 

@@ -44,7 +44,7 @@ class Sent:
             body, headers = browser_forms.body(self.fields, body), {"content-type": browser_forms.CONTENT_TYPE}
         return await cluster.call(self.method, self.target, body, headers, key=None)
 
-    def changed(self) -> Iterator["Sent"]:
+    def changed(self) -> Iterator[Sent]:
         """Each request that differs in one signed byte."""
         if self.signed:
             yield from (replace(self, method=each) for each in flipped(self.method))

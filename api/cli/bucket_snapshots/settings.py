@@ -45,7 +45,7 @@ def build_schedules(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Sched
         return []
     if len(every) != len(keep) or 0 in every:
         raise click.UsageError("give a --keep for each --snapshot-every, as in --snapshot-every 1h --keep 24")
-    return list(map(Schedule, every, keep)) or None
+    return list(map(Schedule, every, keep, strict=True)) or None
 
 
 def set_history_and_schedules(

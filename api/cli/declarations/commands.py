@@ -84,7 +84,7 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
         print_message(f"note: {escape_for_terminal(warning)}")
 
 
-def read_with_local_cluster_access[T](directory: str | None, read: "Callable[[TargetCluster], Awaitable[T]]") -> T:
+def read_with_local_cluster_access[T](directory: str | None, read: Callable[[TargetCluster], Awaitable[T]]) -> T:
     """Call `read` with direct access to the metadata and the cluster key (the master encryption key). Works only on a
     host of the cluster, because no other machine has the cluster key."""
     from api.host.session import run_with_cluster  # imported here because these modules load slowly

@@ -160,7 +160,7 @@ def _lock_cache_folder(directory: Path) -> int:
         raise Refused("CannotWrite", f"cannot create the cache in {directory}: {error.strerror}") from error
 
 
-def _run_edge_until_signal(settings: "EdgeSettings") -> None:
+def _run_edge_until_signal(settings: EdgeSettings) -> None:
     import trio
 
     from api.edge.server.process import run_edge

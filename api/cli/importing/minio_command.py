@@ -139,7 +139,7 @@ def _find_cluster_for_plan(directory: str | None, endpoint: str | None) -> tuple
     the reason."""
     try:
         return find_connection_settings(directory, endpoint), ""
-    except (Refused, Unavailable):
+    except Refused, Unavailable:
         if directory or endpoint:
             raise
     with suppress(Refused):

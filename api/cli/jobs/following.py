@@ -120,7 +120,7 @@ def wait_for_job(client: Client, job: JobEntry) -> JobEntry:
                         decode(client.call("GET", job_api_path(job.bucket, job.id)), JobEntry),
                         time.monotonic(),
                     )
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     if time.monotonic() > answered + UNRESPONSIVE_S_MAX:
                         raise
                 progress.add(job.counts.keys - counted)

@@ -234,6 +234,6 @@ def unreachable_scrape_targets(targets: list[str]) -> list[str]:
 def _accepts_connection(target: str) -> bool:
     try:
         socket.create_connection(parse_listen_address(target), _CONNECT_TIMEOUT_S).close()
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return True

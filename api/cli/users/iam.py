@@ -23,7 +23,7 @@ class IamClient:
         self._folder = access.directory
         self._client = S3Client(access, service="iam")
 
-    def __enter__(self) -> "IamClient":
+    def __enter__(self) -> IamClient:
         self._client.__enter__()
         return self
 

@@ -165,7 +165,7 @@ def parse_credentials(authorization: str) -> str:
         case "basic":
             try:
                 text = base64.b64decode(token, validate=True).decode()
-            except (binascii.Error, ValueError):
+            except binascii.Error, ValueError:
                 raise _wrong_credentials_error() from None
             # Require canonical base64, because the decoder ignores unused trailing bits.
             if base64.b64encode(text.encode()).decode() != token:
@@ -244,7 +244,7 @@ class _DecryptedBody:
         self._decryption = StreamDecryptor(key.cipher())
         self._is_complete = False
 
-    def __aiter__(self) -> "_DecryptedBody":
+    def __aiter__(self) -> _DecryptedBody:
         return self
 
     async def __anext__(self) -> bytes:

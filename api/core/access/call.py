@@ -69,7 +69,7 @@ class Call(msgspec.Struct):
     owners: dict[str, str] = {}
     acl_owner: str = ""
     """The owner of the new object if the request specifies an ACL for that object. This field overrides `owners`."""
-    authorization: "AuthorizationState[Call]" = msgspec.field(default_factory=AuthorizationState)
+    authorization: AuthorizationState[Call] = msgspec.field(default_factory=AuthorizationState)
     notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = {}

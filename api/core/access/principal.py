@@ -91,7 +91,7 @@ class Context(msgspec.Struct, frozen=True):
     client: str = ""
     facts: Callable[[], ConditionValues] = dict
 
-    def with_condition_keys(self, more: ConditionValues) -> "Context":
+    def with_condition_keys(self, more: ConditionValues) -> Context:
         """Return a copy of the context with additional condition keys, such as keys from the request body."""
         return Context(self.client, lambda: {**self.facts(), **more})
 

@@ -94,7 +94,7 @@ def open_session(sealer: Sealer, access_key: str, token: str, now: float) -> Ses
     try:
         sealed = base64.b64decode(token, validate=True)
         session = _decode(sealer.unseal(sealed, _CONTEXT + access_key))
-    except (binascii.Error, ValueError, Corrupt, msgspec.DecodeError):
+    except binascii.Error, ValueError, Corrupt, msgspec.DecodeError:
         raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.") from None
     check_session_not_expired(session, now)
     return session

@@ -62,7 +62,7 @@ class Buffer:
 
     __slots__ = ("_kind", "_memory", "_pool", "_reusable", "_users", "_view", "caller", "size")
 
-    def __init__(self, pool: "BufferPool", kind: "_BufferKind", caller: str, memory: mmap.mmap | None) -> None:
+    def __init__(self, pool: BufferPool, kind: _BufferKind, caller: str, memory: mmap.mmap | None) -> None:
         self.size = kind.size
         self._kind = kind
         self.caller = caller
@@ -104,7 +104,7 @@ class Buffer:
         if self.file is not None:
             self._reusable = False
 
-    def retain(self) -> "Buffer":
+    def retain(self) -> Buffer:
         """Add a reference to the buffer, and return the buffer."""
         assert self._users > 0, "a buffer was used after it had been returned to the pool"
         self._users += 1
@@ -123,7 +123,7 @@ class Buffer:
 class _BufferRequest:
     """A task's queued request for a buffer. `buffer` is set when the `granted` event fires."""
 
-    def __init__(self, kind: "_BufferKind") -> None:
+    def __init__(self, kind: _BufferKind) -> None:
         self.kind = kind
         self.granted = trio.Event()
         self.buffer: Buffer | None = None

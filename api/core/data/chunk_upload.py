@@ -83,7 +83,7 @@ class UploadResources:
     nursery: trio.Nursery
     late_acks: LateAckReporter
     repair_reports: UnderReplicationReporter
-    stragglers: "dict[ChunkUpload, None]"
+    stragglers: dict[ChunkUpload, None]
     small_uploads: WeakSet[object] = field(default_factory=WeakSet)
     large_uploads: WeakSet[object] = field(default_factory=WeakSet)
     space_waits: SpaceWaits | None = None

@@ -51,7 +51,7 @@ class DirectDownload:
         """Pause the download and take back the last `unsent` bytes, as `Download.undo_progress` does."""
         return (self._rest or self._switch_to_regular_download()).undo_progress(unsent)
 
-    def __aiter__(self) -> "DirectDownload":
+    def __aiter__(self) -> DirectDownload:
         return self
 
     async def __anext__(self) -> memoryview:

@@ -137,7 +137,7 @@ class Download:
         self.close()
         return self._pages.held_bytes
 
-    def __aiter__(self) -> "Download":
+    def __aiter__(self) -> Download:
         return self
 
     async def __anext__(self) -> memoryview:

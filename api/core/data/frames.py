@@ -128,7 +128,7 @@ def _split_into_frames(content: memoryview) -> list[memoryview]:
     return [content[at : at + FRAME_BYTES] for at in range(0, len(content), FRAME_BYTES)]
 
 
-def _decompress(decompressor: "zstandard.ZstdDecompressor", stored: bytes, size: int) -> bytes:
+def _decompress(decompressor: zstandard.ZstdDecompressor, stored: bytes, size: int) -> bytes:
     try:
         header = zstandard.get_frame_parameters(stored)
         # Check the frame's header before decompressing, because zstd allocates the size that the header claims.

@@ -127,7 +127,7 @@ class Md5Lanes:
         self._pass_ended = trio.lowlevel.ParkingLot()
         self._uploads: set[object] = set()
 
-    def join(self, upload: object) -> "DeferredMd5 | None":
+    def join(self, upload: object) -> DeferredMd5 | None:
         """Count a large upload until `leave`. Return its MD5, or None if the upload should use hashlib."""
         self._uploads.add(upload)
         is_busy = len(self._uploads) >= max(self._threads + 1, self.native.lanes_min)
@@ -137,7 +137,7 @@ class Md5Lanes:
         """Stop counting an upload, if it has joined."""
         self._uploads.discard(upload)
 
-    async def advance(self, first: "DeferredMd5") -> None:
+    async def advance(self, first: DeferredMd5) -> None:
         """Run one pass for the next bytes of `first`, or wait for the end of another pass if that is not possible."""
         if first.is_hashing or self._passes == self._threads:
             await self._pass_ended.park()

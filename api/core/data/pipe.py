@@ -54,7 +54,7 @@ class Pipe:
         if self._piece is None and self._error is not None:
             raise self._error
 
-    def __aiter__(self) -> "Pipe":
+    def __aiter__(self) -> Pipe:
         return self
 
     async def __anext__(self) -> memoryview:

@@ -44,7 +44,7 @@ class Segment(NamedTuple):
     chunk_bytes: int
     frames: Frames | None = None
 
-    def stored_byte_range(self) -> "Segment":
+    def stored_byte_range(self) -> Segment:
         """Return the range of stored bytes that a read of this segment needs. It differs from the segment only for a
         compressed chunk."""
         if self.frames is None:
@@ -132,7 +132,7 @@ class SegmentPage:
         self.holders = dict(holders)
         self.read_at = read_at
 
-    def remainder_from_offset(self, offset: int) -> "SegmentPage":
+    def remainder_from_offset(self, offset: int) -> SegmentPage:
         """Return the remainder of the page, starting at byte `offset` of the object."""
         left, at = [], self.start
         for segment in self.segments:

@@ -39,7 +39,7 @@ class SpoolFolder:
         self._timings = config.timings
         self._threads = trio.CapacityLimiter(_THREADS_MAX)
 
-    def maybe_start_spool(self) -> "Spool | None":
+    def maybe_start_spool(self) -> Spool | None:
         """Return an empty spool, or None if the drive has recently refused a write."""
         return Spool(self) if trio.current_time() >= self.failed_at + _BACKOFF_S else None
 

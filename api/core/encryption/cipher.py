@@ -84,7 +84,7 @@ class PartKey:
         itself."""
         apply_stream_into(self.cipher_stream_at_offset(offset), data, into)
 
-    def cipher_stream_at_offset(self, offset: int) -> "ciphers.CipherContext":
+    def cipher_stream_at_offset(self, offset: int) -> ciphers.CipherContext:
         """Return a cipher context that encrypts or decrypts the part's bytes sequentially from `offset` on."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
         counter = ciphers.modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
@@ -94,7 +94,7 @@ class PartKey:
         return stream
 
 
-def apply_stream_into(stream: "ciphers.CipherContext", data: memoryview, into: memoryview) -> None:
+def apply_stream_into(stream: ciphers.CipherContext, data: memoryview, into: memoryview) -> None:
     """Write `data`, encrypted or decrypted, to `into`, which has the same length and may be `data` itself."""
     if data.obj is not into.obj:
         stream.update_into(data, into)

@@ -166,7 +166,7 @@ def _parse_encryption_context(text: str) -> dict[str, str]:
         raise Refused("InvalidArgument", message, limit={"encryption_context_bytes_max": CONTEXT_BYTES_MAX})
     try:
         context = json.loads(raw.decode(), object_pairs_hook=_to_string_dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         context = None
     if not isinstance(context, dict):
         raise _invalid_argument_error(
@@ -191,7 +191,7 @@ def _decode_base64(text: str) -> bytes:
     """Decode Base64 text. Return empty bytes if the text is invalid."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return b""
 
 

@@ -131,7 +131,7 @@ class ObjectReads:
         them."""
         try:
             return await self.decrypt_object_key(found, key, customer_key, call, "checksums")
-        except (Refused, Unavailable):
+        except Refused, Unavailable:
             if customer_key is not None:
                 raise
             return UnlockedVersion(found, None, self._keys.reported_encryption(found.version.encryption))

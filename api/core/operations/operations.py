@@ -65,7 +65,7 @@ class Operations:
         coded: str = "",
         compress: bool = False,
         like_minio: bool = False,
-    ) -> "Operations":
+    ) -> Operations:
         """Build all operations on top of a metadata client, a writer and a reader.
 
         `scheme`, `coded` and `compress` are the defaults for new buckets, and `new_bucket_key` is the named key that

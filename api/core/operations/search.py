@@ -93,7 +93,7 @@ async def readable_attributes(
     verdicts = [
         await _authorize_each_entry(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)
     ]
-    return [*map(ReadableAttributes, *verdicts)]
+    return [*map(ReadableAttributes, *verdicts, strict=False)]
 
 
 async def _authorize_each_entry(

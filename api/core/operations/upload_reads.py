@@ -51,7 +51,7 @@ class UploadReads:
         try:
             asked = EncryptionChoice(None, customer_key=customer_key)
             key = await self._keys.unwrap_upload_key(listed.upload, listed.bucket.name, asked, call)
-        except (Refused, Unavailable):
+        except Refused, Unavailable:
             if customer_key is not None:
                 raise
             return listed

@@ -104,7 +104,7 @@ class WriteResult:
     @classmethod
     def from_commit(
         cls, name: tuple[str, str], done: ObjectDone, *, encryption: EncryptionChoice | None = None
-    ) -> "WriteResult":
+    ) -> WriteResult:
         """Build the result from the outcome of a command on `name`, which is (bucket, key)."""
         return cls(
             *name,

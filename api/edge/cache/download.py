@@ -126,7 +126,7 @@ class Download:
         self.release()
         return _REFERENCE_BYTES * len(self._references.chunks)
 
-    def __aiter__(self) -> "Download":
+    def __aiter__(self) -> Download:
         return self
 
     async def __anext__(self) -> memoryview:

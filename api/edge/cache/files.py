@@ -106,7 +106,7 @@ def read_blocks(
             data = memoryview(os.pread(file, min(stop * BLOCK_BYTES, length) - start, DATA_OFFSET + start))
         finally:
             os.close(file)
-    except (OSError, Corrupt):
+    except OSError, Corrupt:
         return BlockReadResult(memoryview(b""), b"", block_range_mask(0, block_count(length)), b"")
     fingerprints = fingerprints_of(data)
     if known_fingerprints and fingerprints == known_fingerprints:

@@ -35,7 +35,7 @@ class Reply:
     headers will follow (`api.protocols.s3.protocol.long_responses`).
     """
 
-    def __init__(self, connection: "Connection", status: int, headers: Headers, *, has_open_head: bool) -> None:
+    def __init__(self, connection: Connection, status: int, headers: Headers, *, has_open_head: bool) -> None:
         self._connection: Connection | None = connection
         self.status = status
         self.headers = headers
@@ -110,7 +110,7 @@ class Connection:
     last sent data, and `active_at` is when data last moved in either direction.
     """
 
-    def __init__(self, stream: Stream, on_end: Callable[["Connection", bool], None]) -> None:
+    def __init__(self, stream: Stream, on_end: Callable[[Connection, bool], None]) -> None:
         self._stream = stream
         self._on_end = on_end
         self._waits = 0

@@ -29,7 +29,7 @@ _EXIT_TIMEOUT_S = 10.0
 class _CountingReader(LmdbReader):
     """An LMDB reader that reports the number of scanned rows to a progress meter."""
 
-    def __init__(self, txn: "lmdb.Transaction[bytes]", progress: ProgressMeter) -> None:
+    def __init__(self, txn: lmdb.Transaction[bytes], progress: ProgressMeter) -> None:
         super().__init__(txn)
         self._progress = progress
 

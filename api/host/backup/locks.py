@@ -63,7 +63,7 @@ class Lock:
         self._written_at = _now()
 
     @contextmanager
-    def held(self, *, if_writable: bool = False) -> Iterator["Lock"]:
+    def held(self, *, if_writable: bool = False) -> Iterator[Lock]:
         """Acquire the lock, and hold it for the duration of the context.
 
         With `if_writable`, continue without the lock if the store refuses to write the lock file. Raises Unavailable

@@ -147,7 +147,7 @@ class BackupKeyring:
 
 
 @contextmanager
-def open_backup_run(destination: Destination, name: str | None) -> Iterator["BackupRunReader"]:
+def open_backup_run(destination: Destination, name: str | None) -> Iterator[BackupRunReader]:
     """Open the backup run with this name, or the newest run if `name` is None, to read its objects."""
     run = destination.choose_backup_run(name)
     with tempfile.TemporaryFile(dir=destination.scratch) as file:

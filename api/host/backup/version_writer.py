@@ -196,7 +196,7 @@ class VersionWriter:
             return old, None
         try:
             secret = await self._keys.unwrap(old, call)
-        except (Refused, Corrupt):
+        except Refused, Corrupt:
             secret = await trio.to_thread.run_sync(self._saved.keys.unwrap_object_key, old)
         call = Call(_OPERATOR, self._cluster.admin.meta.deadline(), "")
         return replace(old, key=await self._keys.wrap(old.mode, old.key.name, old.context, secret, call)), None
@@ -236,7 +236,7 @@ class VersionWriter:
                 self.commit(AbortUpload(bucket, key, upload_id))
             raise
 
-    def _store_part(self, number: int, part: Part, chunks: "_PendingChunks", new_key: ObjectKey | None) -> Part:
+    def _store_part(self, number: int, part: Part, chunks: _PendingChunks, new_key: ObjectKey | None) -> Part:
         if new_key is None:
             for chunk_id in dict.fromkeys(ref.chunk_id for ref in part.chunks):
                 chunks.store(self._saved.read_chunk(chunk_id))

@@ -116,7 +116,7 @@ class DriveAccess:
         """Whether the access is still running, and the host has not given up on the drive yet."""
         return self.hangs and time.monotonic() < self._began + DRIVE_GIVE_UP_S
 
-    def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "DriveAccess":
+    def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> DriveAccess:
         """Start `work` in the thread, unless an earlier access still hangs.
 
         With `keeps_error`, a success does not clear the previous error, because it does not prove that the drive works.

@@ -29,7 +29,7 @@ class Mount(msgspec.Struct, frozen=True):
     depth: int
     is_point: bool
 
-    def is_mounted_like(self, previous: "Mount") -> bool:
+    def is_mounted_like(self, previous: Mount) -> bool:
         return self.depth <= previous.depth and self.is_point >= previous.is_point
 
 

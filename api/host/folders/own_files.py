@@ -97,7 +97,7 @@ def _read_named_files(folder: Path, names: set[str]) -> Files:
         try:
             is_link = name != FILE_NAME and (folder / name).is_symlink()
             files[name] = _SYMLINK_PREFIX + _link_target(folder / name) if is_link else (folder / name).read_bytes()
-        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+        except FileNotFoundError, IsADirectoryError, NotADirectoryError:
             continue
         except PermissionError:
             if _is_required_file(name):  # an optional file, such as the metrics token, may belong to another user

@@ -191,7 +191,7 @@ class _ChunkIdsByPrefix:
 
 
 def _best_source_of_chunk(
-    rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes
+    rows: Reader, missing: lmdb.Transaction[bytes], scheme: Scheme, chunk_id: bytes
 ) -> _ChunkSource:
     in_key, files, needed = scheme_bytes(scheme), [chunk_id], 1
     if isinstance(scheme, ErasureCoded):

@@ -74,7 +74,7 @@ def _node_belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
             context.wrap_socket(plain) as tls,
         ):
             issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     # A CA supplied by the operator does not include the cluster id in its name, so assume that the node belongs to this
     # cluster.

@@ -78,7 +78,7 @@ def may_grant_anonymous_access(policy: bytes) -> bool:
     try:
         grants = (one for one in list_statements(policy) if one["Effect"] != "Deny")
         return any("NotPrincipal" in one or "*" in list_principals(one) for one in grants)
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return True
 
 

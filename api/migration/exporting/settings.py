@@ -517,7 +517,7 @@ def _weakens(name: str, current: bytes, wanted: bytes) -> bool:
     if name == "policy":
         try:
             before, after = ({*map(normalize_policy, list_statements(only_denials(one)))} for one in (current, wanted))
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return True
         return not before <= after
     if name == OWNERSHIP:

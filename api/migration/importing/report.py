@@ -58,7 +58,7 @@ class ReportedItems:
             if len(self.first) < NAMES_MAX:
                 self.first[name] = reason
 
-    def extend(self, other: "ReportedItems") -> None:
+    def extend(self, other: ReportedItems) -> None:
         for name, reason in other.first.items():
             self.add(name, reason)
         self.count += other.count - len(other.first)
@@ -79,7 +79,7 @@ class ObjectCounts:
     altered: int = 0
     lost: dict[str, int] = field(default_factory=dict)
 
-    def add(self, other: "ObjectCounts", times: int = 1) -> None:
+    def add(self, other: ObjectCounts, times: int = 1) -> None:
         """Add the counts of a bucket or a key, multiplied by `times`."""
         self.source += times * other.source
         self.present += times * other.present

@@ -292,7 +292,7 @@ def read_capacity(access: ConnectionSettings) -> RoomFacts | None:
         # An empty region makes the server treat the requests as calls to the MinIO-compatible admin API.
         with S3Client(access, region="") as target:
             return decode(target.call("GET", "/minio/admin/v3/info"), _ServerInfo).trilith
-    except (Refused, Corrupt):
+    except Refused, Corrupt:
         return None
 
 

@@ -190,7 +190,7 @@ class SettingsCopier:
                 return False
             if not self._fetch_target_document(bucket, LOCK):
                 self._target.send_bytes("PUT", s3_path(bucket), _LOCK_WITHOUT_DEFAULT_RETENTION, {LOCK: ""}).body()
-        except (Refused, Corrupt):
+        except Refused, Corrupt:
             return False
         return True
 
@@ -561,7 +561,7 @@ def normalize_setting(name: str, document: bytes) -> str:
         if name == "policy":
             return json.dumps(json.loads(strip_dialect_element(document.decode())), sort_keys=True)
         root = xml.parse(document, guess_root_element(document))
-    except (Refused, ValueError, RecursionError):
+    except Refused, ValueError, RecursionError:
         return document.decode(errors="replace")
     if name == PUBLIC_ACCESS_BLOCK:
         return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))

@@ -87,7 +87,7 @@ _BITNAMI_DIR = Path("/bitnami/minio")
 volume at this path or at its subfolder `data`."""
 
 
-def run_server(arguments: ServerArguments) -> "LayoutPreview | None":
+def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first. With
     `plan`, only return the layout that the server would have.
 
@@ -259,7 +259,7 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
 
 def _preview_layout(
     given: Sequence[Path], paths: Sequence[Path], choices: Choices, for_takeover: dict[str, str] | None
-) -> "LayoutPreview":
+) -> LayoutPreview:
     from api.host.admin.preview import preview_start  # imported late, to save the supervisor's memory
 
     if for_takeover is None or any(map(has_cluster, paths)):

@@ -212,7 +212,7 @@ class IssuerSignIn:
         try:
             text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _SEAL_CONTEXT)
             attempt = msgspec.json.decode(text, type=_SignInAttempt)
-        except (ValueError, Corrupt):
+        except ValueError, Corrupt:
             raise _sign_in_error("this sign-in was not started on this cluster; try again") from None
         if not hmac.compare_digest(given.state.encode(), attempt.state.encode()):
             raise _sign_in_error("the identity provider's response belongs to another sign-in; try again")
@@ -220,7 +220,7 @@ class IssuerSignIn:
             raise _sign_in_error(f"the sign-in took more than {SIGN_IN_TIMEOUT_S // 60} minutes; try again")
         return attempt
 
-    async def _verify_id_token(self, config: OidcConfig, token: str, attempt: _SignInAttempt) -> "TokenIdentity":
+    async def _verify_id_token(self, config: OidcConfig, token: str, attempt: _SignInAttempt) -> TokenIdentity:
         try:
             identity = await self._issuers.verify(token, time.time(), config)
         except Refused as error:

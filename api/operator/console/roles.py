@@ -49,7 +49,7 @@ class RoleAssumer:
         request: Request,
         config: OidcConfig,
         token: str,
-        identity: "TokenIdentity",
+        identity: TokenIdentity,
         user_info: tuple[Claim, ...],
         lasts_s: int,
     ) -> Session:
@@ -88,7 +88,7 @@ class RoleAssumer:
         )
 
     async def missing_restricting_claims(
-        self, request: Request, session: Session, identity: "TokenIdentity"
+        self, request: Request, session: Session, identity: TokenIdentity
     ) -> list[str]:
         """Return the claims that are missing from an ID token, and that the policies of the session's role could use to
         deny or restrict the user."""
@@ -105,7 +105,7 @@ class RoleAssumer:
         return sorted(names)
 
     async def _session_from_issuer_policies(
-        self, request: Request, config: OidcConfig, identity: "TokenIdentity", lasts_s: int
+        self, request: Request, config: OidcConfig, identity: TokenIdentity, lasts_s: int
     ) -> Session:
         from api.protocols.iam.external.web import sign_in  # imported lazily, because most clusters have no issuer
 
@@ -138,7 +138,7 @@ class RoleAssumer:
         return open_session(self.sealer, made.value("AccessKeyId") or "", made.value("SessionToken") or "", time.time())
 
 
-def _session_name(identity: "TokenIdentity") -> str:
+def _session_name(identity: TokenIdentity) -> str:
     """Return the user's name for the console and the logs. Do not trust this name: users may be able to choose it at
     the issuer."""
     claims = dict(identity.claims)

@@ -73,7 +73,7 @@ class TrafficSampler:
     def record_sample(self, seconds: float) -> None:
         """Record a sample for the interval that just ended, which lasted `seconds`."""
         totals = self._read_counter_totals()
-        requests, errors, received, sent, *times = map(sub, totals, self._before)
+        requests, errors, received, sent, *times = map(sub, totals, self._before, strict=True)
         self._before = totals
         space = capacity_of_responding_disks(self._nodes)
         sample = Sample(

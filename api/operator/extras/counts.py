@@ -40,7 +40,7 @@ class Counts:
         for histograms, added in ((own.durations, more.durations), (own.first_bytes, more.first_bytes)):
             for operation, durations in added.items():
                 histogram = histograms.setdefault(operation, Histogram())
-                histogram.counts = [*map(add, histogram.counts, durations.counts)]
+                histogram.counts = [*map(add, histogram.counts, durations.counts, strict=False)]
                 histogram.seconds += durations.seconds
         self.connections.refused.update(other.ports["object"].refused)
         self.rates.refused.update({row[:3]: row[3] for row in other.limited})

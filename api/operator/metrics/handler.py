@@ -32,7 +32,7 @@ from cluster.log import get_logger
 _log = get_logger("metrics")
 
 
-def metrics_blueprint(metrics: "Metrics") -> Blueprint:
+def metrics_blueprint(metrics: Metrics) -> Blueprint:
     """Return the route `/metrics`."""
     blueprint = Blueprint("metrics", __name__)
 

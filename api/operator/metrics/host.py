@@ -42,7 +42,7 @@ def read_process_resources(config: Config, own_name: str, own: ProcessMetrics | 
         if pid is not None:
             try:
                 facts = _read_proc_entry(node.name, Path("/proc", str(pid)))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue  # the process has just exited
             if node.name != own_name:
                 yield facts

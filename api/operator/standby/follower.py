@@ -273,7 +273,7 @@ class Follower:
             await self._copy()
         try:
             await self._with_database(self.files.current, self._follow)
-        except* (Corrupt, DiskFailed):
+        except* Corrupt, DiskFailed:
             self.is_copying = self.progress.is_damaged = True
             await self.save_progress()
             raise

@@ -62,5 +62,5 @@ def _load_certificate(name: str, file: Path, *renewal: str) -> Iterator[Certific
         from cryptography import x509
 
         yield Certificate(name, file, x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp(), renewal)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # the file is not on this host, or is being replaced

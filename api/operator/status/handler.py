@@ -158,7 +158,7 @@ _BACKLOGS: tuple[MetricDefinition[BacklogFacts], ...] = (
 )
 
 
-def status_blueprint(status: "StatusReader") -> Blueprint:
+def status_blueprint(status: StatusReader) -> Blueprint:
     """Return the route `/status`."""
     blueprint = Blueprint("status", __name__)
 

@@ -203,7 +203,7 @@ class StatusInputs:
             return self.config.limits
         return replace(self.config.limits, free_bytes_min=0, free_percent_min=0)
 
-    async def read_once_per_poll[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
+    async def read_once_per_poll[T](self, read: Callable[[StatusInputs], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status
         poll."""
         async with self._locks.setdefault(read, trio.Lock()):

@@ -146,9 +146,9 @@ class BucketEntry(msgspec.Struct):
     feed: bool | msgspec.UnsetType = msgspec.UNSET
     encrypted: bool | msgspec.UnsetType = msgspec.UNSET
     coded: str | msgspec.UnsetType = msgspec.UNSET
-    caching: "BucketCaching | msgspec.UnsetType" = msgspec.UNSET
+    caching: BucketCaching | msgspec.UnsetType = msgspec.UNSET
     keeps_past: bool | msgspec.UnsetType = msgspec.UNSET
-    compression: "BucketCompression | msgspec.UnsetType" = msgspec.UNSET
+    compression: BucketCompression | msgspec.UnsetType = msgspec.UNSET
 
 
 class Rewriting(msgspec.Struct):

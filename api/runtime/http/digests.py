@@ -110,7 +110,7 @@ class ExpectedDigests:
 
     values: Mapping[ChecksumAlgorithm, bytes] = field(default_factory=dict)
     algorithms: tuple[ChecksumAlgorithm, ...] = DEFAULT_CHECKSUMS
-    late: Callable[[], "ExpectedDigests"] | None = None
+    late: Callable[[], ExpectedDigests] | None = None
     sha256_code: str = "BadDigest"
 
     def required_algorithms(self) -> tuple[ChecksumAlgorithm, ...]:

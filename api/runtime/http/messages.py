@@ -91,7 +91,7 @@ class InMemoryBody:
 
 
 class _NoBody:
-    def __aiter__(self) -> "_NoBody":
+    def __aiter__(self) -> _NoBody:
         return self
 
     async def __anext__(self) -> bytes:
@@ -215,7 +215,7 @@ class Response(msgspec.Struct, frozen=True):
     request_id: str = ""
     """The request id under which the origin logged the request. Only an edge sets this field."""
 
-    def with_headers(self, added: Headers) -> "Response":
+    def with_headers(self, added: Headers) -> Response:
         """Return a copy of the response with additional headers."""
         return msgspec.structs.replace(self, headers=self.headers + added)
 

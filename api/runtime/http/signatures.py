@@ -88,7 +88,7 @@ class RequestKey:
     def __init__(self, secret: str, nonce: str) -> None:
         self._key = hmac.digest(secret.encode(), f"trilith encryption {nonce}".encode(), "sha256")
 
-    def cipher(self, iv: bytes = bytes(_IV_BYTES)) -> "Cipher[modes.GCM]":
+    def cipher(self, iv: bytes = bytes(_IV_BYTES)) -> Cipher[modes.GCM]:
         """Return the AES-GCM cipher for this request. The default `iv` is reserved for the request body."""
         from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # slow to import
 
@@ -112,7 +112,7 @@ class StreamDecryptor:
     body.
     """
 
-    def __init__(self, cipher: "Cipher[modes.GCM]") -> None:
+    def __init__(self, cipher: Cipher[modes.GCM]) -> None:
         self._decryptor = cipher.decryptor()
         self._held = b""
 

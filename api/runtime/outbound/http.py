@@ -86,7 +86,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
                         response.headers,
                         await _read_limited_body(response, self._response_bytes_max) if reads_body else b"",
                     )
-        except (trio.TooSlowError, httpx2.TimeoutException):
+        except trio.TooSlowError, httpx2.TimeoutException:
             raise TimeoutError("the server did not respond in time") from None
         except httpx2.ProxyError as error:
             raise OSError(f"the proxy has refused the connection: {error}") from None
@@ -99,7 +99,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
         if transport is not None:
             await transport.aclose()
 
-    def _request(self, url: str, headers: Mapping[str, str], body: bytes | None) -> "httpx2.Request":
+    def _request(self, url: str, headers: Mapping[str, str], body: bytes | None) -> httpx2.Request:
         sent = {"user-agent": "Trilith", "accept-encoding": "identity"}
         if userinfo := httpx2.URL(url).userinfo:
             login = unquote_to_bytes(userinfo if b":" in userinfo else userinfo + b":")
@@ -108,7 +108,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
         return httpx2.Request(method, url, headers={**sent, **headers}, content=body, extensions=limits)
 
 
-def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: bool) -> "httpx2.AsyncHTTPTransport":
+def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: bool) -> httpx2.AsyncHTTPTransport:
     """Create the HTTP transport for a URL. Blocks, because it imports httpx2 and reads CA certificates; call it in a
     thread.
 
@@ -125,7 +125,7 @@ def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: 
     )
 
 
-def _environment_proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
+def _environment_proxy(server: httpx2.URL) -> httpx2.Proxy | None:
     from urllib.request import getproxies, proxy_bypass  # slow to import
 
     scheme, _, address = getproxies().get(server.scheme, "").rpartition("://")
@@ -136,7 +136,7 @@ def _environment_proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
     return httpx2.Proxy(f"http://{address}")  # as in urllib, a tunnel begins without TLS whatever the scheme
 
 
-async def _read_limited_body(response: "httpx2.Response", bytes_max: int) -> bytes:
+async def _read_limited_body(response: httpx2.Response, bytes_max: int) -> bytes:
     body = bytearray()
     with trio.CancelScope() as reading:
         async for piece in response.aiter_raw():

@@ -344,7 +344,7 @@ class _Exchange:
                 if self._chunked is None
                 else self._receive_chunked_body(self._chunked, until)
             )
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             data = None
         if data is None:
             self.close = True

@@ -65,7 +65,7 @@ class StrictHttp11Protocol(H11Protocol):
         app: AppWrapper,
         config: ServerConfig,
         context: WorkerContext,
-        task_group: "ConnectionTaskGroup",
+        task_group: ConnectionTaskGroup,
         connection_state: ConnectionState,
         ssl: bool,
         client: tuple[str, int] | None,
@@ -228,7 +228,7 @@ class ConnectionTaskGroup(TaskGroup):
                 return
             try:
                 await send_channel.send(event)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 return  # the application has finished or responded, so the rest of the body is discarded
 
         self._nursery.start_soon(run)

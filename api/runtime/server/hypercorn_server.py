@@ -109,7 +109,7 @@ class LimitEnforcingTcpServer(TCPServer):
             )
             try:
                 await self._read_data()
-            except (OSError, trio.BrokenResourceError):
+            except OSError, trio.BrokenResourceError:
                 await self._protocol.handle(Closed())  # tells the application that the client has disconnected
 
     async def _read_data(self) -> None:

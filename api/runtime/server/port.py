@@ -89,7 +89,7 @@ class TimeLimitedRequestBody:
         self._received = 0
         self.total = 0
 
-    def __aiter__(self) -> "TimeLimitedRequestBody":
+    def __aiter__(self) -> TimeLimitedRequestBody:
         return self
 
     async def __anext__(self) -> bytes:
@@ -156,7 +156,7 @@ class ObjectPort:
         admit: Callable[[Request], Awaitable[Request]] | None = None,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,
-        spans: "SpanExporter | None" = None,
+        spans: SpanExporter | None = None,
     ) -> None:
         """Create a port that passes requests to `handler`.
 
@@ -256,7 +256,7 @@ class ObjectPort:
             if request is not None:
                 self._audit(request, status, code)
 
-    async def _send_error_response(self, reply: "_ResponseWriter", error: TrilithError) -> None:
+    async def _send_error_response(self, reply: _ResponseWriter, error: TrilithError) -> None:
         if reply.started:  # part of the body was sent: only closing the connection can signal the error
             _log.error("download_aborted", request_id=reply.request_id, code=error.code, reason=error.message)
             reply.status, reply.code = 599, error.code

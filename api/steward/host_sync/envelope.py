@@ -70,7 +70,7 @@ class Recipient:
             secret = self._key.exchange(x25519.X25519PublicKey.from_public_bytes(ephemeral))
             key = _wrapping_cipher(secret, ephemeral, self.public).decrypt(_NONCE, wrapped[_KEY_BYTES:], None)
             plain = aead.AESGCM(key).decrypt(_NONCE, files.sealed, _associated_data(files.revision, files.versions))
-        except (ValueError, exceptions.InvalidTag):
+        except ValueError, exceptions.InvalidTag:
             raise Corrupt(
                 "BadSeal", f"revision {files.revision} of the shared keys and settings cannot be decrypted"
             ) from None
@@ -98,7 +98,7 @@ def _wrap_key(key: bytes, public: bytes) -> bytes:
     return ephemeral + _wrapping_cipher(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
 
 
-def _wrapping_cipher(secret: bytes, ephemeral: bytes, public: bytes) -> "aead.AESGCM":
+def _wrapping_cipher(secret: bytes, ephemeral: bytes, public: bytes) -> aead.AESGCM:
     info = b"trilith 1 shared files" + ephemeral + public
     return aead.AESGCM(hkdf.HKDF(hashes.SHA256(), _KEY_BYTES, None, info).derive(secret))
 

@@ -263,7 +263,7 @@ def hosts_not_up_to_date(synced: SyncState, versions: Mapping[str, int]) -> list
 def _local_item_has_content(config: Config, name: str, content: bytes) -> bool:
     try:
         return item_has_content(config, name, content)
-    except (OSError, Refused):
+    except OSError, Refused:
         return False
 
 

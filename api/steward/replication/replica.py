@@ -193,7 +193,7 @@ class Replica:
             or await newest.would_destroy_newer_object(current)
         )
 
-    async def replica_of_newest_version(self) -> "Replica | None":
+    async def replica_of_newest_version(self) -> Replica | None:
         """Return the Replica for the key's newest version in this cluster, or None if the key has no versions."""
         found = await self._cluster.find_version(self.found.bucket.name, self.key)
         return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)

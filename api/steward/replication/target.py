@@ -110,7 +110,7 @@ class _RequestBodyPipe:
     def read(self, _size: int, /) -> bytes:
         try:
             return trio.from_thread.run(self._reader.receive)
-        except (trio.EndOfChannel, trio.Cancelled, trio.RunFinishedError):
+        except trio.EndOfChannel, trio.Cancelled, trio.RunFinishedError:
             raise self.error from None
 
 

@@ -143,7 +143,7 @@ class _LinkManager:
             if (link := self._links.get(link_id)) is not None:
                 return link
 
-    def _get_target_client(self, target: Target) -> "remotes.RemoteTarget":
+    def _get_target_client(self, target: Target) -> remotes.RemoteTarget:
         """Return the client for a target. All links to one target share its connections and its bandwidth limit.
 
         Raises Refused (NoClusterKey) if the target's credentials cannot be decrypted.

@@ -138,7 +138,9 @@ async def _measure_rebuild(stock: Stock, folder: Path, setup: Setup) -> UpkeepCo
                 raise Unavailable("BenchmarkFailed", f"the rebuild did not finish within {_TASK_S} s")
             samples.append((_stored_bytes(replaced), [drive.work() for drive in rig.drives]))
     (first_bytes, first), (last_bytes, last) = samples
-    return _beside_sequential_read(max(map(sub, last, first), key=lambda work: work.busy_s), last_bytes - first_bytes)
+    return _beside_sequential_read(
+        max(map(sub, last, first, strict=False), key=lambda work: work.busy_s), last_bytes - first_bytes
+    )
 
 
 def _stored_bytes(folder: Path) -> int:

@@ -51,7 +51,7 @@ class SimulatedClient(ChunkClient):
         me = NodeIdentity(world.config.cluster_id, process.name)
         return Nodes([client(node) for node in world.config.chunkd], meta, world.config, me, client)
 
-    def for_disk(self, disk_id: bytes) -> "SimulatedClient":
+    def for_disk(self, disk_id: bytes) -> SimulatedClient:
         node = msgspec.structs.replace(self._node_config, disk_id=disk_id.hex())
         return SimulatedClient(self._world, self._process, self._daemon, node)
 

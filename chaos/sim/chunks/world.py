@@ -154,7 +154,7 @@ class Process:
         """Return how often the connection to the daemon has been cut."""
         return self._cuts[daemon]
 
-    async def run(self, main: Callable[["Process"], Awaitable[None]]) -> None:
+    async def run(self, main: Callable[[Process], Awaitable[None]]) -> None:
         """Run `main`, and restart it each time that the process is killed, until cancelled."""
         while True:
             with trio.CancelScope() as self._scope:

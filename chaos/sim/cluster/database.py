@@ -61,7 +61,7 @@ class UndoableRows(MemoryRows):
         self.changes: _Changes = []
 
     @classmethod
-    def copy_of_rows(cls, rows: MemoryRows) -> "UndoableRows":
+    def copy_of_rows(cls, rows: MemoryRows) -> UndoableRows:
         """Return an independent copy of `rows`."""
         other = cls()
         other._values, other._keys, other.set_hash = dict(rows._values), list(rows._keys), rows.set_hash

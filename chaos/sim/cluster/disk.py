@@ -26,12 +26,12 @@ class _File:
         _apply_write(self.cache, offset, data)
         self.pending.append((offset, data))
 
-    def copy(self) -> "_File":
+    def copy(self) -> _File:
         other = _File()
         other.cache, other.durable, other.pending = bytearray(self.cache), bytearray(self.durable), list(self.pending)
         return other
 
-    def copy_after_power_cut(self, keep: SurvivingBytes) -> "_File":
+    def copy_after_power_cut(self, keep: SurvivingBytes) -> _File:
         other = _File()
         other.durable[:] = self.durable
         for offset, data in self.pending:
@@ -201,11 +201,11 @@ class MemoryDisk(Disk):
         for file in self._files().values():
             file.split_writes_into_sectors(sector_bytes)
 
-    def kill(self) -> "MemoryDisk":
+    def kill(self) -> MemoryDisk:
         """Return the disk as it is after a process crash: the page cache is kept, and no file is open."""
         return self.copy()
 
-    def power_cut(self, keep: SurvivingBytes, names_kept: Collection[int] = ()) -> "MemoryDisk":
+    def power_cut(self, keep: SurvivingBytes, names_kept: Collection[int] = ()) -> MemoryDisk:
         """Return the disk as it is after a power cut. Everything on the returned disk is durable.
 
         `keep` decides how much of each pending write survives. `names_kept` has the indexes of the pending directory
@@ -237,7 +237,7 @@ class MemoryDisk(Disk):
         for content in (file.cache, file.durable):
             content[bit // 8] ^= 1 << bit % 8
 
-    def copy(self) -> "MemoryDisk":
+    def copy(self) -> MemoryDisk:
         """Return an independent copy of the disk, with no open files."""
         other = MemoryDisk()
         files = {at: file.copy() for at, file in self._files().items()}

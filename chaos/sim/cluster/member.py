@@ -55,9 +55,9 @@ class MemberProcess(HostedProcess, ABC):
     `chaos.sim.cluster.process` adds the event loops.
     """
 
-    member: "Member[Any]"
+    member: Member[Any]
 
-    def __init__(self, member: "Member[Any]", pid: int) -> None:
+    def __init__(self, member: Member[Any], pid: int) -> None:
         super().__init__(member, pid, member.cluster.network)
         cluster, world = member.cluster, member.world
         self.cluster, self.slot = cluster, member.slot
@@ -101,7 +101,7 @@ class MemberProcess(HostedProcess, ABC):
 class Member[P: MemberProcess](Machine[P]):
     """The simulated machine of one member, with the faults that are scheduled for it."""
 
-    def __init__(self, cluster: Environment, slot: int, new_process: Callable[["Member[P]", int], P]) -> None:
+    def __init__(self, cluster: Environment, slot: int, new_process: Callable[[Member[P], int], P]) -> None:
         super().__init__(cluster.world, slot)
         self.cluster = cluster
         self._new_process = new_process

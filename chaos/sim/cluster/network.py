@@ -83,7 +83,7 @@ class _Frame:
 class Stream:
     """One direction of one connection. `pid` is the receiving process."""
 
-    channel: "Channel"
+    channel: Channel
     link: Link
     pid: int
     in_flight: deque[_Frame] = field(default_factory=deque)

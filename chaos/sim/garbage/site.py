@@ -60,7 +60,7 @@ class GarbageCollectionCluster:
         configured = tuple(daemon.node for daemon in self.daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
 
-    def run_scenario(self, scenario: Callable[["GarbageCollectionCluster"], Awaitable[None]]) -> Outcome:
+    def run_scenario(self, scenario: Callable[[GarbageCollectionCluster], Awaitable[None]]) -> Outcome:
         """Run a scenario while the steward runs, and return the outcome."""
         site = self
 

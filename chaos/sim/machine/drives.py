@@ -41,7 +41,7 @@ class Inode:
     failed.
     """
 
-    drive: "Drive"
+    drive: Drive
     fd: int
     durable_size: int
     dirty: dict[int, bytes] = field(default_factory=dict)

@@ -96,7 +96,7 @@ class Endpoint:
         process.cleanups[self] = partial(self.close, process)
         self._holders.add(process)
 
-    def share_with_users_of_endpoint(self, other: "Endpoint") -> None:
+    def share_with_users_of_endpoint(self, other: Endpoint) -> None:
         """Share this simulated socket or pipe end with all processes that have the endpoint `other` open."""
         for process in other._holders:
             self.share_with_process(process)

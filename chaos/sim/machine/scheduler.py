@@ -55,8 +55,8 @@ class Process:
     had_fault: bool = False
     handlers: dict[int, Callable[[int], None]] = field(default_factory=dict)
     cleanups: dict[object, Callable[[], object]] = field(default_factory=dict)
-    waiters: list["Thread"] = field(default_factory=list)
-    postponed: list["Thread"] = field(default_factory=list)
+    waiters: list[Thread] = field(default_factory=list)
+    postponed: list[Thread] = field(default_factory=list)
 
 
 class Thread:

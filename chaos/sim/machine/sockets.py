@@ -117,7 +117,7 @@ class Socket:
     def listen(self, _backlog: int = 0) -> None:
         self._endpoint.listen()
 
-    def accept(self) -> tuple["Socket", Any]:
+    def accept(self) -> tuple[Socket, Any]:
         if not (arrivals := self._wait_until(Endpoint.is_readable).accept_queue):
             raise os_error(errno.EAGAIN)
         end = arrivals.popleft()
@@ -218,7 +218,7 @@ class SecureSocket(Socket):
     def recv(self, most: int, flags: int = 0) -> bytes:
         try:
             return self._run_tls_step(partial(self._tls.read, most))
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLZeroReturnError:
             return b""
 
 

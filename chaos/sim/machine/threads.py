@@ -22,7 +22,7 @@ from chaos.sim.machine.scheduler import (
     wall_time,
 )
 
-_module_locks: list["Lock"] = []
+_module_locks: list[Lock] = []
 """The locks that were created at import time. All simulated processes share them, so they must be released when their
 holder exits."""
 

@@ -91,7 +91,7 @@ class Host:
         self.ceiling = HostBandwidthLimiter(LINK_SHARE * link_bytes_per_s, clock=trio.current_time)
         self._link_bytes_per_s = link_bytes_per_s
 
-    async def send(self, size: int, to: "Host") -> None:
+    async def send(self, size: int, to: Host) -> None:
         if to is not self:
             seconds = size / self._link_bytes_per_s
             await trio.sleep_until(
@@ -134,7 +134,7 @@ class Drive:
             await writer.send(size, self.host)
             await self._hash_and_write([size], until)
 
-    async def copy(self, sizes: Sequence[int], source: "Drive", deadline: float) -> None:
+    async def copy(self, sizes: Sequence[int], source: Drive, deadline: float) -> None:
         async with self.budget.admit_transfer("in", deadline) as until:
             await source.get(sizes, self.host, until)
             if source.host is not self.host:

@@ -62,7 +62,7 @@ SURVIVED_EXCEPTIONS = (
 class _Transport(Transport):  # type: ignore[misc]
     """An implementation of PySyncObj's public transport interface on the simulated network."""
 
-    def __init__(self, process: "PlainLibraryProcess") -> None:
+    def __init__(self, process: PlainLibraryProcess) -> None:
         super().__init__(None, None, [])
         self._process = process
 
@@ -73,7 +73,7 @@ class _Transport(Transport):  # type: ignore[misc]
 class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
     """A replicated list of numbers, written the way a user of PySyncObj would write it."""
 
-    def __init__(self, process: "PlainLibraryProcess", conf: SyncObjConf) -> None:
+    def __init__(self, process: PlainLibraryProcess, conf: SyncObjConf) -> None:
         self.connections = _Transport(process)
         others = [Node(other) for other in process.cluster.slots if other != process.member.slot]
         self.process = process
@@ -90,10 +90,10 @@ class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
 class PlainLibraryProcess(HostedProcess):
     """A simulated member process that runs the unmodified PySyncObj library."""
 
-    member: "PlainLibraryMember"
-    cluster: "PlainLibraryCluster"
+    member: PlainLibraryMember
+    cluster: PlainLibraryCluster
 
-    def __init__(self, member: "PlainLibraryMember", pid: int) -> None:
+    def __init__(self, member: PlainLibraryMember, pid: int) -> None:
         super().__init__(member, pid, member.cluster.network)
         world, cluster = member.world, member.cluster
         self.cluster = cluster
@@ -203,7 +203,7 @@ class PlainLibraryProcess(HostedProcess):
 class PlainLibraryMember(Machine[PlainLibraryProcess]):
     """The simulated machine of one member that runs the unmodified PySyncObj library."""
 
-    def __init__(self, cluster: "PlainLibraryCluster", slot: int) -> None:
+    def __init__(self, cluster: PlainLibraryCluster, slot: int) -> None:
         super().__init__(cluster.world, slot)
         self.cluster = cluster
         self.disk = PlainLibraryDisk()
@@ -229,7 +229,7 @@ class PlainLibraryMember(Machine[PlainLibraryProcess]):
 class _PlainLibraryFaults(RaftFaultInjector):
     """Injects only the faults in `KINDS`, plus crashes that are either all power cuts or all `kill -9`."""
 
-    def __init__(self, cluster: "PlainLibraryCluster") -> None:
+    def __init__(self, cluster: PlainLibraryCluster) -> None:
         super().__init__(cluster)  # type: ignore[arg-type]
         draw = self.world.random
         crash = "power cut" if cluster.power else "kill"

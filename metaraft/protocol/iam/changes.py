@@ -121,7 +121,7 @@ class AccessChanges:
         `revision`, as far as they are known."""
         return self.subjects[revision - self.revision :] if revision < self.revision else ()
 
-    def extended_to_revision(self, revision: int, subjects: Subjects) -> "AccessChanges":
+    def extended_to_revision(self, revision: int, subjects: Subjects) -> AccessChanges:
         """Return a copy that is extended up to the newer `revision`. `subjects` lists what the last revisions up to
         `revision` have changed."""
         steps = revision - self.revision

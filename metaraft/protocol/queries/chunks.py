@@ -42,11 +42,11 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
     chunk_id: bytes
     size: int
     holders: tuple[bytes, ...]
-    fragments: tuple["ListedChunk", ...] = ()
+    fragments: tuple[ListedChunk, ...] = ()
     removed: tuple[bytes, ...] = ()
 
     @property
-    def files(self) -> tuple["ListedChunk", ...]:
+    def files(self) -> tuple[ListedChunk, ...]:
         """The files that the disks store for this chunk: its fragments if it is erasure-coded, or otherwise the chunk
         itself."""
         return self.fragments or (self,)

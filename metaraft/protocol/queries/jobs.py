@@ -67,7 +67,7 @@ class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     is_limited: bool = False
     origin: Bucket | None = None
 
-    def truncated_to_count(self, count: int) -> "JobPairsFound":
+    def truncated_to_count(self, count: int) -> JobPairsFound:
         """Return this page truncated to its first `count` pairs."""
         last = self.pairs[count - 1]
         return msgspec.structs.replace(self, pairs=self.pairs[:count], unchanged=last.unchanged, until=last.key)

@@ -154,7 +154,7 @@ class PageFile(PageParser):
     def _read_file(self, offset: int, size: int) -> bytes:
         try:
             return os.pread(self._descriptor, size, offset).ljust(size, b"\0")
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return bytes(size)
 
 

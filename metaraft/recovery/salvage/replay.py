@@ -128,7 +128,7 @@ class _GapTrackingMachine(Machine):
         try:
             result, keep = super()._execute_command(envelope)
             self._counters.flush()
-        except (AssertionError, LookupError):  # the command needs a lost row
+        except AssertionError, LookupError:  # the command needs a lost row
             self._watched.undo()
             skip_revisions(self._draft)
             result, keep = Failed("unavailable", "RowRot", "the command needs a metadata row that is lost"), False

@@ -22,7 +22,7 @@ class Person(Browser):
 
     key: dict[str, str]
 
-    async def use(self, access_key: str, secret_key: str) -> "Person":
+    async def use(self, access_key: str, secret_key: str) -> Person:
         assert (await self.sign_in(access_key, secret_key)).status == 200
         self.key = {"authorization": f"Bearer {access_key}:{secret_key}"}
         return self
@@ -40,7 +40,7 @@ class Person(Browser):
         raw = None if body is None else json.dumps(body).encode()
         return await self._cluster.call(method, path, raw, key=self.key, app=self._cluster.apps.operator)
 
-    async def add_user(self, name: str, *policies: str | dict[str, object]) -> "Person":
+    async def add_user(self, name: str, *policies: str | dict[str, object]) -> Person:
         """A new user of this account, with built-in policies and with one inline policy for each statement."""
         await self.done("CreateUser", UserName=name)
         for number, each in enumerate(policies):

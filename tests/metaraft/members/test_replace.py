@@ -193,7 +193,7 @@ async def test_a_replacement_that_would_cost_the_quorum_is_refused() -> None:
         assert [member.state for member in await cluster.operator.list_members()] == ["voter"] * 3
 
 
-def _level_command(site: LoadedMembers, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def _level_command(site: LoadedMembers, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", site.config.base, *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 

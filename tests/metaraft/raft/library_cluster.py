@@ -104,7 +104,7 @@ def elect(cluster: Cluster, slot: int, *voters: int, held: tuple[tuple[int, int]
 class UnguardedTransport(Transport):
     """Queues messages."""
 
-    def __init__(self, cluster: "UnguardedCluster", slot: int) -> None:
+    def __init__(self, cluster: UnguardedCluster, slot: int) -> None:
         super().__init__(None, None, [])
         self._cluster = cluster
         self._slot = slot
@@ -143,7 +143,7 @@ class _Inbox:
 class UnguardedMember(SyncObj):
     """The library as an application would use it: a replicated list."""
 
-    def __init__(self, cluster: "UnguardedCluster", slot: int, conf: SyncObjConf) -> None:
+    def __init__(self, cluster: UnguardedCluster, slot: int, conf: SyncObjConf) -> None:
         self.transport = UnguardedTransport(cluster, slot)
         others = [node_of(other) for other in cluster.slots if other != slot]
         super().__init__(node_of(slot), others, conf, transport=self.transport)

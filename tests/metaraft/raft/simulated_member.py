@@ -91,7 +91,7 @@ class InvariantChecker:
 class SimulatedMember:
     """One member: a core, its disk, its state machine (an index), its ready loop."""
 
-    def __init__(self, cluster: "SimulatedCluster", slot: int, incarnation: str) -> None:
+    def __init__(self, cluster: SimulatedCluster, slot: int, incarnation: str) -> None:
         self.cluster = cluster
         self.slot = slot
         self.incarnation = incarnation
@@ -213,7 +213,7 @@ class SimulatedMember:
         """Sync the state machine: it survives a crash from now on."""
         self.state_synced = self.applied, self.membership
 
-    def install(self, donor: "SimulatedMember") -> None:
+    def install(self, donor: SimulatedMember) -> None:
         """Restart from a snapshot of another member."""
         entry = next(iter(donor.journal.entries(donor.applied, donor.applied + 1, 0)))
         self.crash()

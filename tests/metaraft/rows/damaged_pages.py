@@ -77,7 +77,7 @@ def outcome(folder, rows, keys):
     some, worst = keys[:: 1 + len(keys) // KEYS_MAX], 0
     try:
         tree = Tree(open_environment(folder, GIB, create=False))
-    except (Corrupt, lmdb.Error):
+    except Corrupt, lmdb.Error:
         return 1
 
     def read(ask, expected):
@@ -111,7 +111,7 @@ def outcome(folder, rows, keys):
         try:
             if not attempt():
                 return 2
-        except (Corrupt, lmdb.Error):
+        except Corrupt, lmdb.Error:
             worst = 1
         except AssertionError:  # the writer has missed a row
             return 2

@@ -68,14 +68,14 @@ def test_a_truncated_or_extended_snapshot_is_refused(tmp_path: Path) -> None:
             verify_snapshot(tmp_path / "bad", snapshot)
 
 
-def _other_row(txn: "lmdb.Transaction[bytes]") -> None:
+def _other_row(txn: lmdb.Transaction[bytes]) -> None:
     cursor = txn.cursor()
     assert cursor.last()
     assert cursor.prev()  # a start reads the last row
     txn.put(cursor.key(), cursor.value()[:-1] + b"?")
 
 
-def _no_row(txn: "lmdb.Transaction[bytes]") -> None:
+def _no_row(txn: lmdb.Transaction[bytes]) -> None:
     cursor = txn.cursor()
     assert cursor.last()
     cursor.delete()

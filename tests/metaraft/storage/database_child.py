@@ -81,7 +81,7 @@ def _try(trial: Path, ever: dict[bytes, set[bytes]], states: set[str]) -> int:
                 if value not in ever.get(key, ()):
                     return WRONG
         return HARMLESS if store.verify_rows().set_hash in states else WRONG
-    except (Corrupt, OSError):
+    except Corrupt, OSError:
         return NOTICED
 
 

@@ -235,7 +235,7 @@ def _compile_binary_values(values: list[str], variables: bool) -> tuple[ValueTes
     for value in values:
         try:
             wanted.add(base64.b64decode(value, validate=True))
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise PolicyFault(f"{format_json_value(value)} is not in base64") from None
     return (lambda text, _: text.encode() in wanted), frozenset()
 

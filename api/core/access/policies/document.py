@@ -99,7 +99,7 @@ class Policy:
         policy keeps those ids in this order, so the order must not change."""
         return sorted(filter(is_reusable_principal_name, self.principals))
 
-    def bind(self, incarnations: tuple[str, ...]) -> "Policy":
+    def bind(self, incarnations: tuple[str, ...]) -> Policy:
         """Return the policy bound to specific users and roles, given one unique id for each of the
         `user_and_role_names`.
 

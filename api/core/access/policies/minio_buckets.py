@@ -62,6 +62,6 @@ def maybe_decode_policy(document: bytes) -> Json | None:
     try:
         policy = decode_json(document, dict[str, Any])
         msgspec.convert(policy.get("Statement"), list[dict[str, Any]])
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         return None
     return policy

@@ -97,7 +97,7 @@ def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]
             statements = [*map(_restrict_to_anonymous_requests, statements)]
         elif statements:
             lines.append(_APPLIES_TO_USERS_WARNING)
-    except (PolicyFault, msgspec.ValidationError):
+    except PolicyFault, msgspec.ValidationError:
         return document, []
     if idle := [str(number) for number, one in enumerate(found, 1) if not one]:
         lines.append(f"statement {', '.join(idle)} is left out, because it matches no anonymous request")

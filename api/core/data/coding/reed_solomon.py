@@ -76,7 +76,7 @@ def _multiply_fragments_by_matrix(matrix: bytes, sources: Sequence[memoryview], 
     )
 
 
-def _c_pointers_to_buffers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
+def _c_pointers_to_buffers(views: Sequence[memoryview]) -> ctypes.Array[ctypes.c_void_p]:
     return (ctypes.c_void_p * len(views))(*map(buffer_memory_address, views))
 
 
@@ -94,10 +94,12 @@ def _reconstruction_coefficients(k: int, m: int, known: tuple[int, ...], wanted:
         ctypes.create_string_buffer(b"".join(rows[one] for one in known)), inverse, k
     )
     assert not is_singular, "the decoding matrix is singular, although any k rows of a Cauchy matrix are independent"
-    return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
+    return bytes(
+        reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k], strict=False)) for column in range(k)
+    )
 
 
-def _require_isal() -> "ctypes.CDLL":
+def _require_isal() -> ctypes.CDLL:
     if (library := load_isal()) is None:
         raise Unavailable(
             "CoderBroken",

@@ -145,7 +145,7 @@ class DriveClient(DirectClient):
     def _read_versions(self, bucket: str, key: str) -> dict[str, StoredVersion]:
         return {stored.id: stored for stored in self._volume.drives.read_key(bucket, key).versions}
 
-    def _open_version(self, bucket: str, key: str, version_id: str) -> "_VersionReader":
+    def _open_version(self, bucket: str, key: str, version_id: str) -> _VersionReader:
         versions = self._versions(bucket, key)
         if (stored := versions.get(version_id) or next((one for one in versions.values() if one.damage), None)) is None:
             raise make_s3_error(404, "NoSuchKey")

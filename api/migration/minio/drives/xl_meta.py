@@ -184,7 +184,7 @@ def _extract_parts(found: _ObjectRecord) -> tuple[Part, ...]:
     is_consistent = count == len({*found.numbers}) == len(found.stored_sizes) == len(sizes)
     if not is_consistent or sum(found.stored_sizes) != found.stored_bytes:
         raise ValueError(f"the parts of a version do not add up to its {found.stored_bytes} bytes")
-    return tuple(map(Part, found.numbers, found.stored_sizes, sizes)) or (Part(1, 0, 0),)
+    return tuple(map(Part, found.numbers, found.stored_sizes, sizes, strict=True)) or (Part(1, 0, 0),)
 
 
 def _msgpack_string_bytes(raw: Raw) -> bytes:

@@ -60,7 +60,7 @@ def read_server_file(file: Path) -> ServerFile:
     try:
         # YAML's BaseLoader is safe, because it creates only strings.
         found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         raise Refused("BadConfig", f"{file} is not valid YAML") from None
     except msgspec.ValidationError as error:
         raise Refused("BadConfig", f"{file}: {error}") from None

@@ -46,7 +46,7 @@ class ExportedGroup(msgspec.Struct, frozen=True):
     revoked_before: str = msgspec.field(name="revokedBefore", default="")
     grants: dict[str, str] | None = msgspec.field(name="memberGrants", default=None)
 
-    def without_revoked_members(self) -> "ExportedGroup":
+    def without_revoked_members(self) -> ExportedGroup:
         """Return the group without the members that belonged to an earlier, deleted group of the same name. Raises
         ValueError if a time is invalid."""
         if not (revoked_ns := parse_time_ns(self.revoked_before)):

@@ -20,7 +20,7 @@ class _Folder:
     to the last number that was appended to make a duplicate unique."""
 
     path: str
-    folders: dict[str, "_Folder"] = field(default_factory=dict)
+    folders: dict[str, _Folder] = field(default_factory=dict)
     used_names: dict[str, int] = field(default_factory=dict)
 
 

@@ -80,7 +80,7 @@ async def stream_zip(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
     yield pending.take_buffered_bytes()
 
 
-def _zip_info(entry: Entry) -> "zipfile.ZipInfo":
+def _zip_info(entry: Entry) -> zipfile.ZipInfo:
     info = zipfile.ZipInfo(entry.name, time.gmtime(entry.changed_s)[:6])
     info.compress_type, info.compress_level, info.file_size = zipfile.ZIP_DEFLATED, 0, entry.size
     info.external_attr = (stat.S_IFDIR | 0o755 if info.is_dir() else stat.S_IFREG | 0o644) << 16

@@ -134,7 +134,7 @@ class AdminDialect:
         return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
     @cached_property
-    def _metrics_scrape_handler(self) -> "ScrapeHandler":
+    def _metrics_scrape_handler(self) -> ScrapeHandler:
         from api.operator.minio.admin.scrapes import ScrapeHandler
 
         return ScrapeHandler(self._parts, self.read_metrics)

@@ -40,7 +40,7 @@ class Cipher:
     The methods raise Unavailable (SlowDown) if too many requests are waiting or memory is low.
     """
 
-    def __init__(self, buffers: "BufferPool") -> None:
+    def __init__(self, buffers: BufferPool) -> None:
         self._buffers = buffers
         self._limiter = trio.CapacityLimiter(1)
         self._requests = 0
@@ -108,7 +108,7 @@ def _encrypt_or_decrypt_body(secret: str, head: bytes, data: bytes, *, encrypts:
     return encrypt_or_decrypt_pieces(aead, nonce, data, encrypts=encrypts)
 
 
-def encrypt_or_decrypt_pieces(aead: "AESGCM | ChaCha20Poly1305", nonce: bytes, data: bytes, *, encrypts: bool) -> bytes:
+def encrypt_or_decrypt_pieces(aead: AESGCM | ChaCha20Poly1305, nonce: bytes, data: bytes, *, encrypts: bool) -> bytes:
     """Encrypt the pieces of a body if `encrypts` is set, otherwise decrypt them. Raises InvalidTag if decryption
     fails."""
     tag = aead.encrypt(nonce + bytes(4), b"", None)

@@ -90,7 +90,7 @@ class ScrapeHandler:
         try:
             head, payload, signature = map(decode_base64url, token.split("."))
             digest, claims = _DIGESTS[decode_json(head, _JwtFields).alg], decode_json(payload, _JwtFields)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             request.notes.record_denial(
                 reason := "a metrics scrape needs the bearer token from `mc admin prometheus generate`"
             )

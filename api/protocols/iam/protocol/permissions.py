@@ -128,7 +128,7 @@ class _CombinedPermissions:
                     return True
         return False
 
-    def _any_pattern_covers_resource(self, patterns: "_ResourcePatterns", resource: str) -> bool:
+    def _any_pattern_covers_resource(self, patterns: _ResourcePatterns, resource: str) -> bool:
         """Return whether one of the patterns matches everything that `resource` matches. Returns False once the limit
         `COMPARISONS_MAX` is reached."""
         possible = patterns.patterns_that_may_cover_resource(resource)
@@ -205,7 +205,7 @@ def _pattern_covers_other(pattern: str, other: str) -> bool:
         return True
     if other == "*":
         return False
-    return all(map(_pattern_part_covers, _arn_parts(pattern), _arn_parts(other)))
+    return all(map(_pattern_part_covers, _arn_parts(pattern), _arn_parts(other), strict=False))
 
 
 def _pattern_part_covers(pattern: str, other: str) -> bool:

@@ -71,7 +71,7 @@ class SessionAttributes:
         others: ConditionValues = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
         return request_tag_condition_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
 
-    def inherit_from_session(self, session: Session | None) -> "SessionAttributes":
+    def inherit_from_session(self, session: Session | None) -> SessionAttributes:
         """Return these attributes plus the transitive tags and the source identity inherited from the calling session.
 
         Raises Refused (ValidationError) if these attributes would override an inherited value.

@@ -31,7 +31,7 @@ def unseal_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
     """
     try:
         text = sealer.unseal(decode_base64url(sealed), f"claims {token}")
-    except (ValueError, Corrupt):
+    except ValueError, Corrupt:
         raise validation_error(f"only the web console can set the parameter {USER_INFO}") from None
     return msgspec.json.decode(text, type=tuple[Claim, ...])
 

@@ -117,7 +117,7 @@ def require_secure_url(config: OidcConfig, field: str, url: str) -> str:
 
 
 async def fetch_user_info(
-    config: OidcConfig, found: DiscoveryDocument, access_token: str, identity: "TokenIdentity"
+    config: OidcConfig, found: DiscoveryDocument, access_token: str, identity: TokenIdentity
 ) -> tuple[Claim, ...]:
     """Fetch the UserInfo claims, and return those that the ID token lacks (OpenID Connect Core 1.0, 5.3).
 
@@ -185,7 +185,7 @@ class WebIdentityVerifier:
         self.policy_issuers = [one for one in configs if one.assigns_policies_directly]
         self._fetch = get
 
-    async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> "TokenIdentity":
+    async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> TokenIdentity:
         """Verify a token and return the identity in it. Without `config`, the token's `iss` claim selects the issuer.
 
         Raises Refused: InvalidIdentityToken, ExpiredTokenException, or IDPCommunicationError if the keys cannot be

@@ -157,7 +157,7 @@ def _decode_policy(policy_b64: str) -> dict[str, Any]:
         raise _invalid_policy_error(f"the policy has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
     try:
         raw = base64.b64decode("".join(policy_b64.split()), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _invalid_policy_error("invalid Base64 encoding.") from None
     try:
         document = read_json(raw.decode("utf-8-sig"))

@@ -43,7 +43,7 @@ class PlainBodyDecoder(msgspec.Struct):
     """Decodes a body without framing, and verifies its SHA-256 if that is signed."""
 
     _signed: bytes | None = None
-    _sha256: "hashlib._Hash" = msgspec.field(default_factory=new_sha256)
+    _sha256: hashlib._Hash = msgspec.field(default_factory=new_sha256)
     trailers: dict[str, str] = {}
 
     def feed(self, data: bytes) -> list[bytes]:
@@ -91,7 +91,7 @@ class Body(msgspec.Struct):
         if self.sha256 is not None:
             self._decoder = PlainBodyDecoder()
 
-    def __aiter__(self) -> "Body":
+    def __aiter__(self) -> Body:
         return self
 
     async def __anext__(self) -> bytes:

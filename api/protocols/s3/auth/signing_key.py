@@ -115,7 +115,7 @@ def compute_signature(key: bytes, string_to_sign: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def _hmac_initial_states(key: bytes) -> "list[hashlib._Hash]":
+def _hmac_initial_states(key: bytes) -> list[hashlib._Hash]:
     """Return HMAC's inner and outer SHA-256 states after they have processed the key (RFC 2104, section 4).
 
     Copying these is faster than the standard library: `hmac.HMAC` copies more state for each signature, and

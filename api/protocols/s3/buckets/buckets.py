@@ -92,6 +92,7 @@ class BucketHandlers:
                         page, _BUCKET_ACCESS_ACTIONS, call, request.context
                     ),
                 ),
+                strict=False,
             )
 
         found, after = await self.buckets.list_visible(

@@ -46,7 +46,7 @@ class ListParameters:
             text = text.replace("\0", "~") + "." * (_PADDED_BYTES - len(text.encode()))
         return self.element(name, text)
 
-    def with_xml_safe_text(self) -> "ListParameters":
+    def with_xml_safe_text(self) -> ListParameters:
         """Return a copy that replaces the characters that XML cannot contain (`xml.replace_invalid_characters`), unless
         URL encoding is requested.
 

@@ -173,7 +173,7 @@ class _ArchivedFileStream:
     at: int
     end: int
 
-    def __aiter__(self) -> "_ArchivedFileStream":
+    def __aiter__(self) -> _ArchivedFileStream:
         return self
 
     async def __anext__(self) -> bytes:

@@ -182,7 +182,7 @@ class _FormReader:
         self._range = size_range
         return self
 
-    def __aiter__(self) -> "_FormReader":
+    def __aiter__(self) -> _FormReader:
         return self
 
     async def __anext__(self) -> bytes:

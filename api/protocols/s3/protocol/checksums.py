@@ -205,7 +205,7 @@ def checksum_elements(
 def _decode_base64(text: str, size: int) -> bytes | None:
     try:
         value = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     return value if len(value) == size else None
 

@@ -89,14 +89,14 @@ class Node:
 
     name: str
     text: str = ""
-    children: list["Node"] = field(default_factory=list)
+    children: list[Node] = field(default_factory=list)
     attributes: dict[str, str] = field(default_factory=dict)
 
-    def find(self, name: str) -> "Node | None":
+    def find(self, name: str) -> Node | None:
         """Return the first child with this name, or None."""
         return next((child for child in self.children if child.name == name), None)
 
-    def all(self, name: str) -> list["Node"]:
+    def all(self, name: str) -> list[Node]:
         """Return all children with this name."""
         return [child for child in self.children if child.name == name]
 
@@ -144,7 +144,7 @@ def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True
     separator = "}" if has_namespaces else None
     try:
         found = _build_tree(body, expat.ParserCreate(None, separator))
-    except (expat.ExpatError, ValueError, LookupError):  # ValueError and LookupError mean that expat lacks the encoding
+    except expat.ExpatError, ValueError, LookupError:  # ValueError and LookupError mean that expat lacks the encoding
         try:
             found = _build_tree(body, expat.ParserCreate("UTF-8", separator))
         except expat.ExpatError as error:

@@ -70,14 +70,14 @@ def _write_website(website: Website) -> bytes:
 
 def _rule_element(rule: Rule) -> str:
     condition = _xml_element_unless_empty(
-        "Condition", *map(xml.optional_element, _CONDITION, (rule.prefix, rule.error))
+        "Condition", *map(xml.optional_element, _CONDITION, (rule.prefix, rule.error), strict=False)
     )
     return xml.group("RoutingRule", condition, _redirect_element("Redirect", rule.redirect))
 
 
 def _redirect_element(name: str, to: Redirect) -> str:
     values: tuple[str | int | None, ...] = to.host, to.protocol, to.key, to.prefix, to.status
-    return xml.group(name, *map(xml.optional_element, _REDIRECT, values))
+    return xml.group(name, *map(xml.optional_element, _REDIRECT, values, strict=False))
 
 
 def _xml_element_unless_empty(name: str, *inner: str) -> str:

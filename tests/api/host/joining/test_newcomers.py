@@ -38,7 +38,7 @@ def empty(name, hosts="abc"):
 
 def test_lists_in_any_order_have_one_founder():
     for lists in product(permutations("abc"), repeat=3):
-        assert len(founders(*map(empty, "abc", lists))) == 1
+        assert len(founders(*map(empty, "abc", lists, strict=False))) == 1
     assert founders(*(empty(name, "cab") for name in "abc")) == ["c"]
 
 

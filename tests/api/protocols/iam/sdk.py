@@ -38,7 +38,7 @@ class Sdk:
         self.endpoint = endpoint
         self._session = botocore.session.Session()
 
-    def client(self, service: str, keys: Mapping[str, str] = ROOT) -> "Client":
+    def client(self, service: str, keys: Mapping[str, str] = ROOT) -> Client:
         """A client with the keys in a response of IAM or STS."""
         made = self._session.create_client(
             service,

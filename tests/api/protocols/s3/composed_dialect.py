@@ -62,7 +62,7 @@ class Composed(LocalDialect):
         handlers = {name: self._recording(handler) for name, handler in parts.handlers.items()}
         self.dialect = S3Dialect(replace(parts, authentication=self._authentication, handlers=handlers))
 
-    def another_process(self) -> "Composed":
+    def another_process(self) -> Composed:
         """The dialect of an additional API process of the cluster. It learns of changes only from its own reads."""
         meta = LaggingMetadata()
         meta.state = self.do.meta.state

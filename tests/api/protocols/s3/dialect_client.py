@@ -41,7 +41,7 @@ class _Body:
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
 
-    def __aiter__(self) -> "_Body":
+    def __aiter__(self) -> _Body:
         return self
 
     async def __anext__(self) -> bytes:

@@ -49,7 +49,7 @@ class Example:
     headers: dict[str, str] = field(default_factory=dict)
     length: int | None = -1
 
-    def filled(self, words: dict[str, str]) -> "Example":
+    def filled(self, words: dict[str, str]) -> Example:
         """The request with its placeholders replaced."""
 
         def filled(text: str) -> str:

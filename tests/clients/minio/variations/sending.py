@@ -42,7 +42,7 @@ class Sent:
     key: tuple = ()
     respell: tuple = ("", "")
     bucket: str = "plain"
-    then: "Sent | None" = None
+    then: Sent | None = None
     shows: str = ""
 
     def but(self, headers=None, query="", **fields):

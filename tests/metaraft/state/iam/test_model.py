@@ -52,7 +52,7 @@ class Holder:
 
     inline: dict[str, str] = field(default_factory=dict)
     attached: list[Policy] = field(default_factory=list)
-    groups: list["Holder"] = field(default_factory=list)
+    groups: list[Holder] = field(default_factory=list)
     boundary: Policy | None = None
     keys: list[str] = field(default_factory=list)
 

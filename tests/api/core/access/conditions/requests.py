@@ -27,7 +27,7 @@ class Ask:
     headers: dict[str, str] = field(default_factory=dict)
     parameters: dict[str, str] = field(default_factory=dict)
 
-    def with_query(self, query: str) -> "Ask":
+    def with_query(self, query: str) -> Ask:
         return replace(self, target=f"{self.target}{'&' if '?' in self.target else '?'}{query}") if query else self
 
 

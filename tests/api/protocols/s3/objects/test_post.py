@@ -382,7 +382,7 @@ class Pieces:
         self._wait_s = wait_s
         self.taken = 0
 
-    def __aiter__(self) -> "Pieces":
+    def __aiter__(self) -> Pieces:
         return self
 
     async def __anext__(self) -> bytes:
