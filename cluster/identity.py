@@ -1,7 +1,7 @@
 """Identities and keys: node certificates, the root key, and the cluster key, which encrypts users' secrets.
 
 The cluster has its own CA. Each node has a certificate with its name as the only DNS name; on TCP both ends
-authenticate with theirs (TLS 1.3), and a peer's name is always that of its certificate. Python 3.13 checks strictly
+authenticate with theirs (TLS 1.3), and a peer's name is always that of its certificate. Python checks strictly
 (RFC 5280), so certificates have key identifiers and usages. Key files have mode 0600 and are written atomically.
 """
 

@@ -29,7 +29,7 @@ def outbound_tls_context(ca_file: str | None = None) -> ssl.SSLContext:
     variables and `outbound.ca_folder`. Raises OSError if `ca_file` cannot be used.
     """
     context = ssl.create_default_context(cafile=ca_file or None)
-    # Python 3.13 requires key identifiers and key usages, which many private CAs omit.
+    # By default Python requires key identifiers and key usages, which many private CAs omit.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
     if not ca_file:

@@ -62,7 +62,7 @@ def downloads_of_uv(folder, *, exist):
 @pytest.mark.parametrize(
     "installer",
     [
-        pytest.param("uv from PyPI", marks=pytest.mark.skipif(sys.version_info[1] != 15, reason="needs Python 3.15")),
+        "uv from PyPI",
         pytest.param("micromamba", marks=pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")),
     ],
 )

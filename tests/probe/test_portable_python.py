@@ -36,7 +36,7 @@ def preadv(fd, buffers, offset, flags=0, whole=os.preadv):
 
 os.preadv = preadv
 """
-"""What conda-forge's Python 3.13 lacks."""
+"""What conda-forge's Python lacks."""
 
 READ = """
 import os, sys

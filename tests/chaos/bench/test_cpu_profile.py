@@ -7,12 +7,12 @@ from cluster.errors import Refused
 
 KERNEL = " 20 ;[kernel.kallsyms] ;[k] memcpy_orig\n"
 USER = """
- 30 ;libpython3.13.so.1.0 ;[.] _PyEval_EvalFrameDefault
+ 30 ;libpython3.15.so.1.0 ;[.] _PyEval_EvalFrameDefault
  6  ;libcrypto.so.3       ;[.] 0x0000000000221a10
  5  ;libcrypto.so.3       ;[.] 0x0000000000221af4
  12 ;libcrypto.so.3       ;[.] 0x0000000000300000
  9  ;libcrypto.so.3       ;[.] sha256_block_data_order
- 8  ;blake3.cpython-313-x86_64-linux-gnu.so;[.] _blake3_hash_many_avx512
+ 8  ;blake3.cpython-315-x86_64-linux-gnu.so;[.] _blake3_hash_many_avx512
  7  ;libc.so.6            ;[.] __memmove_avx_unaligned
  3  ;[vdso]               ;[.] __vdso_clock_gettime
 """

@@ -233,10 +233,7 @@ async def test_a_corrupt_member_is_skipped_and_a_cluster_of_one_has_no_snapshot(
 
 @pytest.mark.exhaustive
 async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
-    """No file of this process may be longer than the limit, as on a full disk (setrlimit(2), RLIMIT_FSIZE).
-
-    It writes no bytecode: CPython 3.13.0 would leave a truncated file, and no later process could import that module.
-    """
+    """No file of this process may be longer than the limit, as on a full disk (setrlimit(2), RLIMIT_FSIZE)."""
     async with running_members(members=1, timings=Timings(**LONG_TIMEOUTS)) as (members, client):
         await fill(client, 1)
         with pytest.raises(OSError, match="No such file"):
@@ -248,7 +245,6 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
                 [*command, "--force", "--dir", members.config.base],
                 capture_stderr=True,
                 check=False,
-                env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1"},
                 preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (8000, 8000)),
             )
             assert done.returncode == CommandExit.REFUSED

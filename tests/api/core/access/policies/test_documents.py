@@ -3,7 +3,6 @@
 import codecs
 import json
 import re
-import sys
 
 import pytest
 from hypothesis import given
@@ -50,7 +49,7 @@ def test_a_document_is_read_as_editors_save_it(encoding: str) -> None:
         (b'{"Statement": NaN}', "'NaN' is not a JSON value"),
         (b"\xff\xfe\xfd", "not valid utf-16"),
         (codecs.BOM_UTF8 + b"\xff", "not valid utf-8"),
-        (b"[" * 20_000, "nested too deeply" if sys.version_info < (3, 14) else "column 20001"),  # limited by the stack
+        (b"[" * 20_000, "column 20001"),  # limited by the stack
         (b'{"Statement":' * 1000 + b"1" + b"}" * 1000, "'Statement' is not an element of the statement"),
         (b'{"Statement":{"Effect":' + b"[" * 900 + b"]" * 900 + b"}}", "Effect: a list is neither"),
         (b" " * 100_000, "100000 bytes; at most 20480"),
