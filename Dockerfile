@@ -1,5 +1,4 @@
 # Runs a cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
-# Dockerfile is a copy of Containerfile, because Docker looks only for that name by default.
 # The Debian package of a release is built for the Debian release of the base image.
 ARG BASE=docker.io/library/python:3.15-slim-trixie
 
@@ -20,7 +19,7 @@ RUN /opt/trilith/bin/pip install --no-cache-dir --no-binary bonsai --constraint 
 
 FROM libraries AS build
 COPY . /source
-RUN cd /source && TRILITH_NATIVE_MODULE=required /opt/build/bin/hatchling build --target wheel \
+RUN cd /source && /opt/build/bin/hatchling build --target wheel \
  && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl \
  && install cluster/image/* /installed/opt/trilith/bin
 

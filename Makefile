@@ -39,15 +39,15 @@ help:
 	@echo 'make deb        build a Debian package in dist'
 	@echo 'make site       build the manual as a website, in build/site'
 	@echo 'make pictures   regenerate the screenshots of the console in docs/images'
-	@echo 'make release    build the wheels, source archive, Debian package, images, chart and site of this commit, in dist/release'
+	@echo 'make release    build the wheel, source archive, Debian package, images, chart and site of this commit, in dist/release'
 	@echo 'make setup      create the development environment in $(VENV)'
 
 setup: $(TOOLS)
 
 INSTALL = set -o pipefail; $(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e
 
-$(INSTALLED): pyproject.toml constraints.txt api/core/data/_md5_lanes.c
-	@$(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 13))' 2>/dev/null \
+$(INSTALLED): pyproject.toml constraints.txt
+	@$(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 15))' 2>/dev/null \
 	  || { python=$$(sh .ci/find-python) && "$$python" -m venv --clear $(VENV); }
 	@echo 'installing into $(VENV), once:'
 	@$(INSTALL) . | $(SHORTENED)

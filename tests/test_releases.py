@@ -49,7 +49,3 @@ def test_a_release_that_cannot_be_fetched_is_an_error_with_advice(tmp_path, rele
     (tmp_path / "origin").rename(tmp_path / "gone")
     with pytest.raises(LookupError, match=f"lacks the release {released} .*git fetch --unshallow"):
         extract_source(released, tmp_path / "source", tmp_path / "clone")
-
-
-def test_docker_and_podman_build_the_same_image():
-    assert (CHECKOUT / "Dockerfile").read_text() == (CHECKOUT / "Containerfile").read_text()

@@ -11,10 +11,6 @@ permissions:
 
 jobs:
   gate:
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.13", "3.15"] # the versions of the Debian package and of the images
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
@@ -24,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       # The tests need root to create the network namespaces that simulate hosts.
       - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" .ci/run
 
@@ -40,7 +36,7 @@ jobs:
         with:
           python-version: "3.15"
       - run: sudo .ci/packages quick
-      - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" TRILITH_NATIVE_MODULE=required make test-quick
+      - run: sudo env "PATH=$PATH" "PYTHON=$(command -v python)" make test-quick
 
   # Tests the `trilith` command on macOS and Windows, which cannot run a cluster. The `gate` job runs the parts of the
   # scenario that need a cluster, with the Linux-only calls hidden from the command.

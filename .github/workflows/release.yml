@@ -61,8 +61,8 @@ jobs:
       - name: Merge the files of both architectures
         run: |
           mv amd64 files
-          mv arm64/*{arm64,aarch64}* files
-          grep -E 'arm64|aarch64' arm64/SHA256SUMS >>files/SHA256SUMS
+          mv arm64/*arm64* files
+          grep arm64 arm64/SHA256SUMS >>files/SHA256SUMS
           cd files
           sha256sum --check SHA256SUMS
       - name: Push the images and the chart

@@ -1,4 +1,4 @@
-"""The fixtures of the part `deploy`: a container engine, and the images of the Containerfile.
+"""The fixtures of the part `deploy`: a container engine, and the images of the Dockerfile.
 
 The tests use the machine's own engine if `TRILITH_TEST_ENGINE` names it (`podman` or `docker`), or if Podman has the
 base image. `TRILITH_TEST_BASE` names another base image for that engine. Otherwise see `podman` and `debian`.
@@ -21,7 +21,7 @@ from tests.folders import DISK, short_folder
 from tests.polling import block_until
 from tests.stored.releases import RELEASES, extract_source
 
-BASE = os.environ.get("TRILITH_TEST_BASE") or re.findall(r"ARG BASE=(.*)", (ROOT / "Containerfile").read_text())[0]
+BASE = os.environ.get("TRILITH_TEST_BASE") or re.findall(r"ARG BASE=(.*)", (ROOT / "Dockerfile").read_text())[0]
 
 
 @pytest.fixture(scope="module")

@@ -66,8 +66,8 @@ def sources(checkout: Path = ROOT) -> dict[str, Path]:
 
 
 def python_of_image(checkout: Path = ROOT) -> str:
-    """The version of Python in the base image of a checkout's Containerfile."""
-    return re.findall(r"ARG BASE=.*python:(3\.\d+)", (checkout / "Containerfile").read_text())[0]
+    """The version of Python in the base image of a checkout's Dockerfile."""
+    return re.findall(r"ARG BASE=.*python:(3\.\d+)", (checkout / "Dockerfile").read_text())[0]
 
 
 def install_python(folder: Path, version: str, *options: str) -> None:

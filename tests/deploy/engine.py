@@ -93,9 +93,9 @@ class Engine:
         return ["--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges", *as_docker]
 
     def image(self, target: str = "", checkout: Path = ROOT) -> str:
-        """Build a target of a checkout's Containerfile, and return the name of the image."""
+        """Build a target of a checkout's Dockerfile, and return the name of the image."""
         name = f"localhost/trilith-test:{target or 'default'}-{_digest_of_context(checkout)}"
-        self.build(name, checkout, [f"--tag={name}", f"--target={target}", f"--file={checkout}/Containerfile"])
+        self.build(name, checkout, [f"--tag={name}", f"--target={target}"])
         return name
 
     def volume(self) -> str:
@@ -224,7 +224,7 @@ def _digest_of_context(checkout: Path) -> str:
     """Changes with each file that a build reads."""
     allowed = [rule[1:] for rule in (ROOT / ".dockerignore").read_text().split() if rule.startswith("!")]
     digest = hashlib.sha256()
-    for top in (checkout / name for name in ("Containerfile", *allowed)):
+    for top in (checkout / name for name in ("Dockerfile", *allowed)):
         for file in sorted([top, *top.rglob("*")]):
             if file.is_file() and not {"__pycache__", "helm"} & set(file.relative_to(checkout).parts):
                 digest.update(bytes(file.relative_to(checkout)) + file.read_bytes())

@@ -62,7 +62,7 @@ def _ending_processes_in(mount_namespace: Path):
 def base(checkout: Path = debian.ROOT) -> Base:
     """The Debian tree as an image, with the packages that a checkout needs.
 
-    As in Python's official image, `python3` is not Debian's Python, but has the version that the Containerfile names.
+    As in Python's official image, `python3` is not Debian's Python, but has the version that the Dockerfile names.
     """
     version = debian.python_of_image(checkout)
     name = f"localhost/{debian.tree().parent.name}:{version}"

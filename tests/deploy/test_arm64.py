@@ -1,4 +1,4 @@
-"""The wheel for ARM64, cross-compiled on x86-64 and run under QEMU's emulation of user programs.
+"""The wheel on ARM64, under QEMU's emulation of user programs.
 
 The emulation keeps the memory order of x86-64 and its pages of 4 KiB. `tests/test_large_pages.py` covers larger pages.
 """
@@ -71,32 +71,8 @@ def arm64():
     libraries = re.sub(r"(?m)^(bonsai|botocore|mypy|ruff)==.*\n", "", (ROOT / "constraints.txt").read_text())
     prefix = environments.installed("arm64", f"{VERSION}\n{libraries}", install) / "prefix"
     with short_folder(DISK) as folder:
-        compiler = f"{environments.program('aarch64-linux-gnu-gcc')} -Wall -Werror -I{prefix}/include/python{VERSION}"
-        call(ROOT / ".ci/wheel", ROOT, folder, "aarch64", environment={"CC": compiler})
-        [wheel] = folder.glob("*-cp313-abi3-*manylinux_2_17_aarch64*.whl")
-        call(*PIP, "install", *FOR_ARM64, f"--target={folder}/site", wheel)
+        call(*PIP, "install", *FOR_ARM64, f"--target={folder}/site", ROOT)
         yield Arm64(prefix, folder / "site")
-
-
-def test_the_native_module_agrees_with_hashlib(arm64):
-    script = """
-import hashlib, random
-from api.core.data import _md5_lanes
-from api.core.data.md5_lanes import _INITIAL_STATE, INSTRUCTION_SETS, LANES, NativeMd5
-draw = random.Random(1)
-for lanes_min in [*range(1, LANES + 2)] * 30:
-    native, sent = NativeMd5(_md5_lanes, "NEON", lanes_min), [b""] * LANES
-    states = [bytearray(_INITIAL_STATE) for _ in sent]
-    for _ in range(3):
-        sizes = [draw.choice((0, 1, 55, 56, 63, 64, 65, *draw.sample(range(9000), 9))) for _ in sent]
-        pieces = [draw.randbytes(size) for size in sizes[: draw.choice((LANES, draw.randrange(LANES)))]]
-        native.update([*zip(states, pieces)])
-        sent[: len(pieces)] = map(bytes.__add__, sent, pieces)
-    for state, message in zip(states, sent):
-        assert native.digest(state, len(message)) == hashlib.md5(message).digest()
-print(*filter(_md5_lanes.supports, INSTRUCTION_SETS))
-"""
-    assert call(arm64.python(), "-P", "-c", script) == "NEON\n"
 
 
 def test_each_processor_computes_the_parity_of_x86(arm64):
@@ -115,7 +91,7 @@ for k, m in TEST_VECTORS:
 
 def test_each_library_can_be_loaded_with_pages_of_64_kib(arm64):
     """The dynamic linker refuses a library whose segments are aligned to less than a page."""
-    libraries = [*arm64.site.rglob("*.so"), *arm64.prefix.glob(f"lib/python{VERSION}/site-packages/**/*.so*")]
+    libraries = [*arm64.prefix.glob(f"lib/python{VERSION}/site-packages/**/*.so*")]
     assert len(libraries) > 10
     for library in libraries:
         alignments = re.findall(r"LOAD .* (0x\w+)\n", call("readelf", "--wide", "--segments", library))

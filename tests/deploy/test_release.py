@@ -10,7 +10,6 @@ import shlex
 import shutil
 import sys
 import tarfile
-import zipfile
 from pathlib import Path
 
 import pytest
@@ -28,12 +27,8 @@ ROUND_TRIP = """
     trap 'trilith down store >&2' EXIT
     trilith put - default/key --dir store >&2
     trilith cat default/key --dir store
-    trilith report - --dir store | grep '^MD5 of uploads'
 """
 
-# The module is timed against hashlib when it is loaded, and may lose on a busy machine.
-WITH_MODULE = r"MD5 of uploads: (8 lanes with .+|hashlib \(the native module is slower on this processor\))\n"
-WITHOUT_MODULE = r"MD5 of uploads: hashlib \(the native module was not built\)\n"
 COMPILERS = re.compile(r"(.*-)?(cc|gcc|c89|c99|clang|[cg]\+\+)(-.*)?")
 
 
@@ -82,52 +77,31 @@ def image_in(file):
         return json.load(archive.extractfile("manifest.json"))[0]["RepoTags"][0]
 
 
-def assert_round_trip(output, md5_line):
-    assert output.startswith(DATA)
-    assert re.fullmatch(md5_line, output.removeprefix(DATA))
-
-
-@pytest.mark.sample("manylinux", "git", "git-without-compiler", rest="soak")
-@pytest.mark.parametrize(
-    ("source", "has_compiler", "md5_line"),
-    [
-        pytest.param("*manylinux*.whl", False, WITH_MODULE, id="manylinux"),
-        pytest.param("*-none-any.whl", False, WITHOUT_MODULE, id="pure"),
-        pytest.param("git", True, WITH_MODULE, id="git"),
-        pytest.param("git", False, WITHOUT_MODULE, id="git-without-compiler"),
-        pytest.param("*-source.tar.gz", True, WITH_MODULE, id="archive"),
-    ],
-)
-def test_a_python_package_stores_an_object(release, repository, folder, source, has_compiler, md5_line):
-    wanted = f"git+{repository.as_uri()}" if source == "git" else only(release, source)
+@pytest.mark.sample("wheel", "git", rest="soak")
+@pytest.mark.parametrize("source", ["*.whl", "git", "*-source.tar.gz"], ids=["wheel", "git", "archive"])
+def test_a_python_package_installs_without_a_compiler_and_stores_an_object(request, repository, folder, source):
+    wanted = f"git+{repository.as_uri()}" if source == "git" else only(request.getfixturevalue("release"), source)
     (programs := folder / "bin").mkdir()
     for program in Path("/usr/bin").iterdir():
-        if program.name != "trilith" and (has_compiler or not COMPILERS.fullmatch(program.name)):
+        if program.name != "trilith" and not COMPILERS.fullmatch(program.name):
             (programs / program.name).symlink_to(program)
     with online():
         uv = environments.environment("uv").with_name("uv")
         places = {"UV_TOOL_DIR": f"{folder}/tools", "UV_TOOL_BIN_DIR": str(programs), "PATH": str(programs)}
         call(uv, "tool", "install", "--no-cache", "--python", sys.executable, wanted, environment=places)
     alone = ["env", "--ignore-environment", f"--chdir={folder}", f"HOME={folder}", f"PATH={programs}"]
-    assert_round_trip(call(*alone, "/bin/sh", "-ec", ROUND_TRIP, given=DATA), md5_line)
+    assert call(*alone, "/bin/sh", "-ec", ROUND_TRIP, given=DATA) == DATA
 
 
-def test_the_wheels_differ_only_in_the_native_module(release):
-    machine = os.uname().machine
-    with (
-        zipfile.ZipFile(only(release, f"*-cp313-abi3-manylinux*_{machine}.whl")) as linux,
-        zipfile.ZipFile(only(release, "*-py3-none-any.whl")) as pure,
-    ):
-        different = {name for name in {*linux.namelist()} ^ {*pure.namelist()} if not name.endswith("/")}
-    assert different == {"trilith/lib/api/core/data/_md5_lanes.abi3.so"}
-    assert len([*release.glob("*.whl")]) == 2
+def test_one_wheel_serves_every_machine(release):
+    assert only(release, "*.whl").name == f"trilith-{__version__}-py3-none-any.whl"
 
 
 def test_the_debian_package_stores_an_object(engine, release):
     base = engine.base()
     install = "(apt-get update; apt-get install --yes --no-install-recommends /release/*.deb) >&2 </dev/null; cd /srv"
     options = ["--rm", "--interactive", f"--volume={release}:/release:ro", *base.run_options]
-    assert_round_trip(engine("run", *options, base.name, "sh", "-ec", install + ROUND_TRIP, given=DATA), WITH_MODULE)
+    assert engine("run", *options, base.name, "sh", "-ec", install + ROUND_TRIP, given=DATA) == DATA
 
 
 @pytest.mark.parametrize(("pattern", "user"), [("*-image-a*", "1000"), ("*-image-minio-*", "0")])
@@ -139,7 +113,7 @@ def test_an_image_stores_an_object(engine, release, pattern, user):
     container.retry("trilith", "put", "-", "default/key", "--dir=/data", given=DATA)
     assert container.run("trilith", "cat", "default/key", "--dir=/data") == DATA
     report = container.retry("trilith", "report", "-", "--dir=/data")
-    assert re.search(f"{WITH_MODULE}Python {python_of_image()}", report)
+    assert f"\nPython {python_of_image()}." in report
     assert container.run("id", "-u").strip() == user
     if user != "0":
         container.wait_healthy()
@@ -166,10 +140,10 @@ def test_each_file_has_its_checksum(release):
 
 def test_the_workflow_publishes_the_files_of_both_architectures(release, folder):
     names, published = [file.name for file in release.iterdir() if file.name != "SHA256SUMS"], {"SHA256SUMS"}
-    for architecture, machine in (("amd64", "x86_64"), ("arm64", "aarch64")):
+    for architecture in ("amd64", "arm64"):
         (folder / architecture).mkdir()
         for name in names:
-            published.add(renamed := re.sub("amd64|arm64", architecture, re.sub("x86_64|aarch64", machine, name)))
+            published.add(renamed := re.sub("amd64|arm64", architecture, name))
             (folder / architecture / renamed).write_text(architecture)
         call("sh", "-ec", f"cd {folder / architecture}; sha256sum -- * >../sums; mv ../sums SHA256SUMS")
     steps = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]["publish"]["steps"]

@@ -34,7 +34,7 @@ def test_the_commands_work_without_the_modules_and_calls_of_linux(platform):
 @pytest.mark.parametrize("platform", ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"])
 def test_the_wheel_needs_only_binary_packages(platform, tmp_path):
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path]
-    subprocess.run(build, cwd=ROOT, env=os.environ | {"TRILITH_NATIVE_MODULE": "omitted"}, check=True)
+    subprocess.run(build, cwd=ROOT, check=True)
     (wheel,) = tmp_path.glob("*-py3-none-any.whl")
     # Not pip, which evaluates markers for the running system even with --platform.
     line = [environment("uv").with_name("uv"), "pip", "compile", "-", "--python", sys.executable, "--only-binary=:all:"]

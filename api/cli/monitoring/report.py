@@ -117,13 +117,9 @@ class ReportCollector:
 
 
 def _describe_machine() -> str:
-    details = ""
-    if sys.platform == "linux":
-        from api.core.data.md5_lanes import describe_md5
-
-        details = f", {available_cores():g} cores, {human_bytes(memory_bytes())}\nMD5 of uploads: {describe_md5()}"
+    size = f", {available_cores():g} cores, {human_bytes(memory_bytes())}" if sys.platform == "linux" else ""
     packages = sorted(f"{one.name} {one.version}" for one in distributions())
-    return f"{platform.platform()}{details}\nPython {platform.python_version()}\n{', '.join(packages)}"
+    return f"{platform.platform()}{size}\nPython {platform.python_version()}\n{', '.join(packages)}"
 
 
 def _redact_strings(value: Any) -> Any:

@@ -31,7 +31,6 @@ from api.core.data.buffers import Buffer, BufferPool
 from api.core.data.chunks_in_use import SpaceWaits
 from api.core.data.coding.fragments import Fragment
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
-from api.core.data.md5_lanes import Md5Lanes
 from api.core.data.nodes import STALL_RETRY_S, TIMEOUT_CODES, Nodes
 from api.core.data.spool import SpoolFolder
 from api.core.data.write_targets import write_refused_error
@@ -70,7 +69,6 @@ class UploadResources:
       So a stalled client does not count.
     * `large_uploads` contains the uploads that have outgrown their first buffer, until their commit but for at most
       about a second.
-    * `md5_lanes` is None if the native module for MD5 cannot be used.
 
     The chunk daemons use the numbers of small and large uploads to group their writes (`chunkd.put_groups`).
     """
@@ -88,7 +86,6 @@ class UploadResources:
     large_uploads: WeakSet[object] = field(default_factory=WeakSet)
     space_waits: SpaceWaits | None = None
     spools: SpoolFolder | None = None
-    md5_lanes: Md5Lanes | None = None
 
 
 @record

@@ -15,7 +15,7 @@ A slow client gets buffers only while memory is plentiful. Otherwise its next ch
 its first bytes go to that file too.
 
 Digests are computed over the plaintext. A chunk is then compressed, encrypted, hashed for its id and erasure-coded, in
-that order. Concurrent large uploads compute their MD5 together, and later (`api.core.data.md5_lanes`).
+that order.
 """
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
@@ -27,7 +27,6 @@ import trio
 from api.core.data.buffers import HOLD_S_MAX, SMALL_BYTES, Buffer
 from api.core.data.chunk_upload import HashedChunk, UploadResources
 from api.core.data.frames import SAMPLED_BYTES_MIN, compress, may_be_compressible
-from api.core.data.md5_lanes import DeferredMd5
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.spool import Spool
 from api.core.encryption.cipher import PartKey
@@ -124,8 +123,6 @@ class BodyReceiver:
         self._size = 0
         self._announced: int | None = None
         self._digester = Digester(algorithms)
-        self._md5: DeferredMd5 | None = None
-        self._inline_digest_bytes = INLINE_BYTES
         self._to_digest: list[tuple[Buffer, int, int]] = []
         self._is_digesting = False
         self._digests_ahead = False  # true while a background task runs `_digest_in_background`
@@ -178,10 +175,6 @@ class BodyReceiver:
             self._buffer = None
         while self._to_digest:
             self._to_digest.pop()[0].release()
-        if self._shared.md5_lanes is not None and self._size > SMALL_BYTES:
-            self._shared.md5_lanes.leave(self)
-        if self._md5 is not None:
-            self._md5.close()
 
     def start_gc_protection_if_due(self) -> None:
         """Start the background task that keeps the upload's chunks from being garbage collected, if the upload has been
@@ -237,10 +230,7 @@ class BodyReceiver:
         )
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
-        digests = self._digester.digests()
-        if self._md5 is not None:
-            digests.values["MD5"] = self._md5.digest()
-        return ReceivedBody(self._size, digests, inline, chunks, self._compressed)
+        return ReceivedBody(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
     async def _prepare_to_store_chunks(self) -> None:
         """Prepare to store the body in chunks: check that enough disks are available, and schedule the periodic renewal
@@ -366,11 +356,6 @@ class BodyReceiver:
             self._paced_bytes = MIB
         if not self._refs and self._renew_after < inf:
             self._shared.large_uploads.add(self._pending)
-        if not self._refs and self._shared.md5_lanes is not None:
-            self._md5 = self._shared.md5_lanes.join(self)
-            if self._md5 is not None:
-                self._digester.omit("MD5")
-                self._inline_digest_bytes = _SMALL_BODY_BYTES_MAX if self._digester.is_fast else INLINE_BYTES
         self._held_since = inf  # the small buffer must not be stored as a partly filled chunk while this task waits
         length = self._cut_at = self._chunk_length()
         if self._announced is not None:
@@ -429,11 +414,9 @@ class BodyReceiver:
         self._digest_until += stop - start
         if start == stop:
             return
-        if self._md5 is not None:
-            self._md5.add(buffer, start, stop)
         is_next = not self._to_digest and not self._is_digesting
         self._to_digest.append((buffer.retain(), start, stop))
-        if is_next and stop - start <= self._inline_digest_bytes:
+        if is_next and stop - start <= INLINE_BYTES:
             self._digest_on_event_loop()
 
     async def _digest_in_background(self) -> None:
@@ -505,8 +488,6 @@ class BodyReceiver:
                 await upload.wait_stored()
             except Unavailable as error:
                 await self._pending.store_again(chunk, upload, error)
-            if self._md5 is not None:
-                await self._md5.hash_until(digest_until)
         finally:
             buffer.release()
             self._storing -= 1
@@ -529,16 +510,13 @@ class BodyReceiver:
                 self._key.apply_keystream_into(digest_until - length, data, into[: len(data)])
             return frames
 
-        is_digested = self._digested >= digest_until and self._md5 is None
-        spare = None if is_digested else self._shared.buffers.maybe_acquire_same_kind_of_buffer(plain)
+        spare = self._shared.buffers.maybe_acquire_same_kind_of_buffer(plain) if self._digested < digest_until else None
         into = spare or plain.retain()
         try:
             if into is not plain and into.size > SMALL_BYTES:
                 await into.allocate_huge_pages()
             if into is plain:
                 await self._digest_queued_bytes(digest_until)
-                if self._md5 is not None:
-                    await self._md5.hash_until(digest_until)
             views = plain.view[:length], into.view
             if length <= (_COMPRESSED_INLINE_BYTES if shrinks else _ENCRYPTED_INLINE_BYTES):
                 frames = encode(*views)

@@ -24,7 +24,6 @@ from api.core.data.buffers import SCARCE_TRIM_S, TRIM_S, BufferPool
 from api.core.data.chunk_upload import ChunkUpload, UploadResources
 from api.core.data.chunks_in_use import SpaceWaits
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
-from api.core.data.md5_lanes import Md5Lanes, load_native_md5
 from api.core.data.nodes import Nodes
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.receiver import BodyReceiver, Packet, ReceivedBody, check_body_size
@@ -158,7 +157,7 @@ class Writer:
         if os.environ.pop(CRASHED_VARIABLE, ""):
             self.request_replica_scan_after_crash()
         async with trio.open_nursery() as nursery:
-            cores, native_md5 = max(2, available_cores_rounded_up()), load_native_md5()
+            cores = max(2, available_cores_rounded_up())
             self._shared = UploadResources(
                 self._nodes,
                 self._buffers,
@@ -172,7 +171,6 @@ class Writer:
                 self._stragglers,
                 space_waits=self._space_waits,
                 spools=self._spools,
-                md5_lanes=None if isinstance(native_md5, str) else Md5Lanes(native_md5, cores - 1),
             )
             try:
                 nursery.start_soon(self._late_acks.run)

@@ -37,7 +37,6 @@ DEFAULT_CHECKSUMS: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAK
 """The checksums that are stored by default. S3 clients see the first one."""
 
 _ALWAYS_COMPUTED: tuple[ChecksumAlgorithm, ...] = ("MD5", "BLAKE3")
-_SLOW: frozenset[ChecksumAlgorithm] = frozenset(("MD5", "SHA1", "SHA256", "SHA512"))
 
 
 class IncrementalHash(Protocol):
@@ -163,15 +162,6 @@ class Digester:
         self._running = {
             algorithm: DIGESTS[algorithm].begin() for algorithm in dict.fromkeys((*_ALWAYS_COMPUTED, *algorithms))
         }
-
-    @property
-    def is_fast(self) -> bool:
-        """Whether all algorithms hash several GB a second, as BLAKE3, XXHash and the CRCs do."""
-        return _SLOW.isdisjoint(self._running)
-
-    def omit(self, algorithm: ChecksumAlgorithm) -> None:
-        """Stop computing a digest, because the caller computes it."""
-        del self._running[algorithm]
 
     def update(self, piece: Buffer) -> None:
         """Add bytes to all hashes."""

@@ -265,8 +265,6 @@ def install() -> None:
     WORLD.make_process_local(os, "environ", dict)
     for name in ("argv", "stdout", "stderr"):
         WORLD.make_process_local(sys, name, list)
-    # Hide the optional native module, so that a seed repeats on a machine that has not built it.
-    sys.modules["api.core.data._md5_lanes"] = None  # type: ignore[assignment]
     replace_attributes(subprocess, Popen=SimulatedPopen)
     replace_attributes(trio, run_process=_run_process)
     replace_attributes(trio.lowlevel, open_process=_open_process)

@@ -27,9 +27,9 @@ from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, rep
 
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
-_UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows|_md5_lanes)\b")
-"""Matches the modules that are not imported, because they need optional libraries, a compiler or another operating
-system, or because no seed uses them."""
+_UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows)\b")
+"""Matches the modules that are not imported, because they need optional libraries or another operating system, or
+because no seed uses them."""
 
 _LIBRARIES = (
     "cryptography.x509",
