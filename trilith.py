@@ -9,6 +9,15 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Self
+lazy import gc
+lazy import json
+lazy import shutil
+lazy import signal
+lazy import subprocess
+lazy import tempfile
+lazy import threading
+lazy import time
+lazy from importlib.util import find_spec
 
 __all__ = ["LocalCluster", "__version__", "main"]
 __version__ = "0.6.0"
@@ -49,9 +58,6 @@ class LocalCluster:
     _WAIT_S = 150.0  # timeout for startup and shutdown; after 120 s the supervisor prints what it is waiting for
 
     def __enter__(self) -> Self:
-        import subprocess
-        import tempfile
-
         if sys.platform != "linux":
             raise RuntimeError("LocalCluster needs Linux: on this system, run the container image `trilith` instead")
         self.directory = Path(tempfile.mkdtemp(prefix="trilith-"))
@@ -73,9 +79,6 @@ class LocalCluster:
         return self
 
     def _wait_until_ready(self) -> bool:
-        import json
-        import time
-
         file, deadline = self.directory / "endpoints.json", time.monotonic() + self._WAIT_S
         while not file.exists():
             if self._process.poll() is not None or time.monotonic() > deadline:
@@ -89,8 +92,6 @@ class LocalCluster:
         return True
 
     def __exit__(self, *_: object) -> None:
-        import shutil
-
         self._process.terminate()
         try:
             self._process.communicate(timeout=self._WAIT_S)
@@ -102,9 +103,6 @@ class LocalCluster:
 def _serve(directory: str) -> None:
     """Run the supervisor of a `LocalCluster` until SIGTERM, or until the calling process exits and so closes standard
     input."""
-    import shutil
-    import signal
-    import threading
 
     def stop_when_caller_exits() -> None:
         os.read(0, 1)
@@ -126,14 +124,9 @@ def _serve(directory: str) -> None:
 
 def _serve_tests() -> None:
     """Run the server of the pytest plugin."""
-    import gc
-
     gc.disable()  # speeds up the imports, which create little garbage
     _add_packages_to_path()
-    from api.testing.lazy_dataclasses import compile_methods_lazily
-
-    compile_methods_lazily()
-    from api.testing.empty_stores import main as serve
+    from api.testing.empty_stores import main as serve  # noqa: PLC0415 - needs the path
 
     serve(like_minio=sys.argv[1] == "minio")
 
@@ -151,7 +144,7 @@ def _add_packages_to_path() -> None:
 
 def _load_cli() -> Callable[..., object]:
     _add_packages_to_path()
-    from api.cli.main import main as command
+    from api.cli.main import main as command  # noqa: PLC0415 - needs the path
 
     return command
 
@@ -166,8 +159,6 @@ def _find_role() -> None:
     other module with that name may exist. Without -P the latter cannot be checked, because the current directory is not
     on the path yet.
     """
-    from importlib.util import find_spec
-
     module = sys.orig_argv[-len(sys.argv)]  # at this point, sys.argv is "-m" followed by the module's arguments
     options = {word.partition("=")[0] for word in sys.argv}
     if module in _ROLES and (

@@ -11,6 +11,7 @@ import trio
 
 from cluster import UnusedModule, import_lazily, import_with_substitutes
 from cluster.memory import memory_budget
+lazy from api.extra_process import run_extra_process
 
 # Quart and Hypercorn import 7 MiB of modules that Trilith does not use, for HTTP/2, websockets, templates, sessions,
 # files, tests and commands.
@@ -73,8 +74,6 @@ def main() -> RoleExit:
     parser.add_argument("--extra", nargs=3, type=int, help=argparse.SUPPRESS)
     arguments = initialize_node("api", parser)
     if arguments.extra:
-        from api.extra_process import run_extra_process  # imported late to save memory in the main API process
-
         return trio.run(run_extra_process, *arguments.extra)
     log = get_logger("api")
     try:

@@ -120,6 +120,7 @@ from metaraft.direct.reader import DirectReader
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
+lazy from api.operator.standby.primary import StandbyCalls
 
 _METHODS = (("allow", "DELETE, GET, HEAD, OPTIONS, POST, PUT"),)
 
@@ -465,8 +466,6 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
 
 
 def _standby_handler(config: Config, data: DataPath) -> Handler:
-    from api.operator.standby.primary import StandbyCalls  # imported late to save memory without a standby
-
     return StandbyCalls(config, data.meta, data.nodes).handle
 
 

@@ -52,6 +52,10 @@ from cluster.ports import refuse_insecure_listen
 from cluster.process import EXTRAS_VARIABLE, notify_supervisor_ready
 from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
+lazy from api.operator.alerts.announcer import send_alerts
+lazy from api.operator.extras.counts import Counts
+lazy from api.operator.extras.pool import ExtraProcessPool
+lazy from api.operator.standby.promotion import run_standby
 
 _log = get_logger("api")
 
@@ -144,9 +148,6 @@ async def run_api(
     async def scale_with_load() -> None:
         nonlocal extras
         cores = await wait_until_process_is_busy(apps.connections)
-        from api.operator.extras.counts import Counts  # imported late to save memory on an idle server
-        from api.operator.extras.pool import ExtraProcessPool
-
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
             metrics, on_crash = apps.siblings.read, apps.writer.request_replica_scan_after_crash
@@ -215,13 +216,8 @@ async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, c
     for sampler in (apps.traffic, apps.events):
         services.start_soon(sampler.run)
     if config.alerts.webhook:
-        # Imported late to save memory in a cluster without an alert webhook.
-        from api.operator.alerts.announcer import send_alerts
-
         services.start_soon(send_alerts, config, apps.nodes, apps.status.read, apps.process.bucket_made)
     if (record := read_standby_record(config.base)) and record.stage != "done":
-        from api.operator.standby.promotion import run_standby  # imported late to save memory on other servers
-
         services.start_soon(run_standby, config, apps.meta, apps.nodes, apps.process)
     services.start_soon(apps.adapt_request_limit)
     services.start_soon(_close_unused_ports)

@@ -43,6 +43,7 @@ from cluster.process import (
 )
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.tasks import leaf_exceptions
+lazy from cluster.local.supervisor import RUN_NAME, request_node_start
 
 CHUNK_LISTING_WAIT_S = 0.05
 """How long the daemon waits at startup for its chunks to be listed, so that a small disk reports the right chunk count
@@ -79,9 +80,6 @@ def _prepare_disk(node: ChunkdConfig, config: Config) -> None:
     For a replacement, also ask the supervisor to start the node, in case the supervisor has stopped restarting it.
     Raises the same errors as `layout.format_disk`.
     """
-    # Late import: it takes 20 ms, and a daemon does not need it.
-    from cluster.local.supervisor import RUN_NAME, request_node_start
-
     directory = config.path(node.directory)
     # The config file has a temporary name while the cluster is being created.
     if not Path(config.base, FILE_NAME).exists():

@@ -15,6 +15,7 @@ import tomllib
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import urlsplit
+lazy import difflib
 
 import msgspec
 
@@ -663,8 +664,6 @@ def find_unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: s
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
         if key not in fields:
-            import difflib  # imported lazily to save memory in every process
-
             known = sorted(set(fields) - {"base"})
             near = difflib.get_close_matches(key, known, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"valid keys are: {', '.join(known)}"

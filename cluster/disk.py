@@ -25,6 +25,9 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import IS_LINUX, fcntl, libc
 
+if sys.platform == "win32":
+    import msvcrt
+
 DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """The errno values for a full disk and for an exceeded quota."""
 
@@ -412,8 +415,6 @@ def lock_file(path: Path, *, busy: Exception | None = None) -> int:
     process holds the lock, this raises `busy`, or by default BlockingIOError.
     """
     if sys.platform == "win32":  # on Windows, an open file cannot be renamed or removed
-        import msvcrt
-
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_BINARY, 0o600)
         try:
             msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)

@@ -16,29 +16,20 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import tempfile
 
 import msgspec
+lazy from cryptography import exceptions, x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.x509 import oid
 
-from cluster import import_lazily
 from cluster.config import Config, NodeConfig, TcpAddress, parse_address, role_of
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
-
-if TYPE_CHECKING:
-    from cryptography import exceptions, x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509 import oid
-else:  # imported lazily, because nodes on Unix sockets have no certificates
-    exceptions = import_lazily("cryptography.exceptions")
-    x509 = import_lazily("cryptography.x509")
-    oid = import_lazily("cryptography.x509.oid")
-    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
-    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
-    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
+lazy from cluster.log import get_logger
 
 _ALWAYS_VALID = datetime(1970, 1, 1, tzinfo=UTC), datetime(2199, 12, 31, tzinfo=UTC)
 """The validity of the certificates of CAs and nodes. Nothing renews these certificates automatically, so their dates
@@ -104,9 +95,6 @@ class TlsKeyFileWatcher:
         """Return `identity` with TLS contexts that are built from the current key files."""
         seen = self._file_versions()
         if seen != self._seen:
-            # Imported lazily: the logging module takes half of a command's startup time, and commands write no log.
-            from cluster.log import get_logger
-
             log = get_logger("identity")
             self._seen = seen
             try:
@@ -401,8 +389,6 @@ def _has_loose_permissions(file: Path, bits: int) -> bool:
     """
     if not file.stat().st_mode & bits or is_read_only(file):
         return False
-    import tempfile  # imported lazily to save memory in every process
-
     with suppress(OSError), tempfile.NamedTemporaryFile(dir=file.parent) as trial:
         return not os.stat(trial.name).st_mode & bits
     return True

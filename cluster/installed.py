@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
+lazy import subprocess
 
 VERSION_REPLACED_MESSAGE = "another version was installed, so this process restarts"
 
@@ -115,8 +116,6 @@ def restart_on_version_change() -> Iterator[None]:
 
 def reexec_process() -> NoReturn:
     """Execute this process's command line again under the same pid, as soon as the new installation works."""
-    import subprocess  # imported lazily to save memory in every node
-
     trial = [sys.executable, "-P", "-m", "api", "--help"]  # a module that exists in every release
     deadline = time.monotonic() + _INSTALL_S
     while time.monotonic() < deadline:

@@ -11,6 +11,7 @@ import os
 from base64 import b64encode
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
+lazy from urllib.request import getproxies_environment
 
 import msgspec
 
@@ -87,8 +88,6 @@ def environment_proxy_for_url(url: str) -> Proxy | None:
 
     Raises Refused (BadProxy) if the variable is not an http:// URL.
     """
-    from urllib.request import getproxies_environment  # imported lazily, because the import is slow
-
     scheme, variables = urlsplit(url).scheme, getproxies_environment()
     address = variables.get(scheme) or variables.get("all")
     if not address or _bypasses_proxy(url, variables.get("no", "")):

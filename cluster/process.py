@@ -14,7 +14,8 @@ import os
 import signal
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
+lazy from argparse import ArgumentParser, Namespace
 
 from cluster.disk import check_libc_result
 from cluster.exit_codes import RoleExit
@@ -24,9 +25,6 @@ from cluster.linux import libc, report_blocked_syscalls_as_enosys, resource
 from cluster.log import configure, get_logger
 from cluster.memory import memory_budget
 from cluster.work_folder import folder_identity
-
-if TYPE_CHECKING:  # not imported at run time: most importers are commands, which use click
-    from argparse import ArgumentParser, Namespace
 
 CRASH_SIGNALS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
 """The signals that indicate a crash. They are selected by name, because Windows lacks SIGBUS."""

@@ -18,19 +18,12 @@ import os
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from blake3 import blake3
+lazy from cryptography import exceptions
+lazy from cryptography.hazmat.primitives.ciphers import aead
 
-from cluster import import_lazily
 from cluster.errors import Corrupt
-
-if TYPE_CHECKING:
-    from cryptography import exceptions
-    from cryptography.hazmat.primitives.ciphers import aead
-else:  # imported lazily, because members and chunk daemons have no secrets
-    exceptions = import_lazily("cryptography.exceptions")
-    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
 
 CLUSTER_KEY_BYTES = 32
 VERSION = b"\x01"

@@ -10,6 +10,7 @@ import codecs
 import json
 import re
 from collections import Counter
+lazy from fractions import Fraction
 
 import msgspec
 
@@ -139,8 +140,6 @@ def parse_size(text: str) -> int | None:
     match = _SIZE.fullmatch(text)
     if match is None:
         return None
-    from fractions import Fraction  # imported lazily to save memory in every process
-
     size = Fraction(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())
     return int(size) if match[2] or size.is_integer() else None
 
@@ -153,8 +152,6 @@ def parse_seconds(text: str) -> float | None:
     match = _DURATION.fullmatch(text)
     if match is None or match[2] == "M":
         return None
-    from fractions import Fraction
-
     unit = match[2].lower()
     return float(Fraction(match[1]) * (Fraction(1, 1000) if unit == "ms" else _SECONDS[unit[0]]))
 

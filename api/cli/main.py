@@ -19,6 +19,12 @@ from api.cli.commands import (
     LazyCommand,
 )
 from api.cli.grammar import load_command
+lazy from api.cli.needs_shell_hint import add_hint_which_host_to_use
+lazy from api.cli.suggestions import suggest_commands
+lazy from api.cli.windows import prepare_console
+lazy from api.client.terminal import exit_on_error
+lazy from cluster.errors import Refused
+lazy from cluster.linux import report_blocked_syscalls_as_enosys, require_linux
 
 _EPILOG = """`trilith COMMAND --help` explains a command. Subcommands also accept `ls` for `list`, `create` for `add`,
 and `rm` or `delete` for `remove`. Commands that print results accept --json, and commands that can preview their
@@ -47,8 +53,6 @@ class _RootGroup(click.Group):
 
     def main(self, *args: Any, **others: Any) -> Any:
         if sys.platform == "win32":
-            from api.cli.windows import prepare_console
-
             prepare_console()
         # On Windows, click would expand `*`, `~`, `$NAME` and `%NAME%` even inside quotes, which would change object
         # keys.
@@ -67,10 +71,6 @@ class _RootGroup(click.Group):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
-        from api.client.terminal import exit_on_error
-        from cluster.errors import Refused
-        from cluster.linux import report_blocked_syscalls_as_enosys
-
         report_blocked_syscalls_as_enosys()
         arguments = [*ctx.args]
         with exit_on_error():
@@ -84,8 +84,6 @@ class _RootGroup(click.Group):
             except Refused as error:
                 if error.code != "NeedsShell":
                     raise
-                from api.cli.needs_shell_hint import add_hint_which_host_to_use
-
                 raise add_hint_which_host_to_use(error, [ctx.invoked_subcommand or "", *arguments]) from None
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
@@ -93,8 +91,6 @@ class _RootGroup(click.Group):
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name == "chaos" and sys.platform != "linux":  # the chaos modules cannot be imported on other platforms
-            from cluster.linux import require_linux
-
             any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
             return click.Command(cmd_name, any_words, require_linux, help=_command_summary(LISTED_COMMANDS[cmd_name]))
         entry = LISTED_COMMANDS.get(cmd_name) or LEGACY_COMMANDS.get(cmd_name) or INTERNAL_COMMANDS.get(cmd_name)
@@ -122,8 +118,6 @@ class _RootGroup(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:  # click would suggest only commands that are already imported
-            from api.cli.suggestions import suggest_commands
-
             name = error.command_name
             meant = " or ".join(map(repr, suggest_commands(name)))
             advice = f"Did you mean {meant}?" if meant else "`trilith --help` lists the commands."

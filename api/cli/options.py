@@ -18,6 +18,7 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.input_files import read_bytes, read_nonempty_file
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
+lazy from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 
 
 def dir_option[F: Callable[..., Any]](
@@ -80,9 +81,6 @@ def load_cluster_config(directory: str | None) -> Config:
     files have the wrong owner (WrongOwner).
     """
     folder = existing_cluster_directory(directory)
-    # Imported here because the module works only on Linux.
-    from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
-
     act_as_cluster_owner(folder)
     refuse_root_owned_files(folder)
     config = load(folder / FILE_NAME)

@@ -41,6 +41,7 @@ from cluster.local.standby import read_standby_record
 from cluster.ports import is_loopback
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
+lazy from api.host.standby.drill import run_drill
 
 _UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
 RESTART_TIMEOUT_S = 300.0
@@ -263,8 +264,6 @@ def drill(directory: str | None, as_json: bool) -> None:
     and writes to each bucket. The standby keeps following. The exit code is 8 if anything fails.
     """
     config = load_cluster_config(directory)
-    from api.host.standby.drill import run_drill  # imported late, because it needs Linux
-
     report = run_drill(config)
     if as_json:
         print_json(report)

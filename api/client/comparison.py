@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
+lazy from awscrt.checksums import crc64nvme
 
 from api.client import listings, objects
 from api.client.encryption import matches_requested_encryption
@@ -84,8 +85,6 @@ def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path
 
 
 def _crc64nvme(opened: BinaryIO) -> int:
-    from awscrt.checksums import crc64nvme
-
     add: Callable[[bytes, int], int] = crc64nvme
     value = 0
     while piece := opened.read(PIECE_BYTES):

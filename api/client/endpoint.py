@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
+lazy from configparser import Error, RawConfigParser
 
 import click
 
@@ -40,6 +41,11 @@ from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
 from cluster.work_folder import host_file_names, is_work_folder, persistent_cluster_folder, work_folder_if_running
+lazy from cluster import identity
+lazy from cluster.identity import file_version
+lazy from cluster.local.owner import refuse_root_owned_files, wrong_user_error
+lazy from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX, wait_until_host_files_saved
+lazy from cluster.process import read_pid
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -126,8 +132,6 @@ def _require_cluster_files_readable(folder: Path) -> None:
         for name in (FILE_NAME, Identity().credentials):
             (folder / name).open("rb").close()
     except PermissionError:
-        from cluster.local.owner import refuse_root_owned_files, wrong_user_error
-
         refuse_root_owned_files(folder)
         raise wrong_user_error(folder) from None
     except OSError:
@@ -135,8 +139,6 @@ def _require_cluster_files_readable(folder: Path) -> None:
 
 
 def _host_file_versions(folder: Path) -> list[tuple[int, int] | None]:
-    from cluster.identity import file_version  # imported lazily, because --endpoint does not need it
-
     return [file_version(folder / name) for name in host_file_names(folder)]
 
 
@@ -145,15 +147,10 @@ def _wait_until_host_files_saved(folder: Path, before: object) -> None:
         _host_file_versions(folder) != before
         and folder.exists()
         and not isinstance(sys.exception(), TrilithError | OSError)
+        # If another Unix user owns the folder, this command cannot have changed the host's files.
+        and folder.stat().st_uid == os.geteuid()
     ):
-        from cluster.local.supervisor import (
-            wait_until_host_files_saved,  # imported lazily: slow to import, and seldom needed
-        )
-
-        # Do not wait for the host's files to be saved if another Unix user owns the folder: this command cannot have
-        # changed them.
-        if folder.stat().st_uid == os.geteuid():
-            wait_until_host_files_saved(folder)
+        wait_until_host_files_saved(folder)
 
 
 def _choose_cluster_directory(option: str | None) -> Path:
@@ -177,9 +174,6 @@ def _choose_cluster_directory(option: str | None) -> Path:
 
 def _is_supervisor_running(folder: Path) -> bool:
     """Return whether a supervisor is running on the folder. An unreadable folder counts as running."""
-    from cluster.local.supervisor import PID_FILE, RUN_NAME  # imported lazily: slow to import, and seldom needed
-    from cluster.process import read_pid
-
     try:
         return read_pid(work_folder_if_running(folder) / RUN_NAME / PID_FILE) is not None
     except OSError, Refused:
@@ -311,10 +305,6 @@ def _advice_if_supervisor_running(folder: Path) -> str | None:
     """Return advice if a supervisor is running in `folder`, where `trilith up` would be refused. Otherwise None."""
     if not (folder / FILE_NAME).exists():
         return None
-    # Imported lazily: slow to import, and seldom needed.
-    from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
-    from cluster.process import read_pid
-
     with suppress(OSError, Refused):
         if read_pid(folder / RUN_NAME / PID_FILE) is not None:
             config, quoted = load(folder / FILE_NAME), shlex.quote(persistent_cluster_folder(str(folder)))
@@ -367,8 +357,6 @@ def local_root_connection_settings(config: Config, endpoint: str) -> ConnectionS
 
     Raises Refused (NoKeys) if the root key is unusable, and Refused (BadCertificate) if the TLS certificate is.
     """
-    from cluster import identity  # imported lazily, because --endpoint does not need it
-
     keys = identity.read_credentials(config.path(config.identity.credentials))
     certificate = None
     if endpoint.startswith("https:"):
@@ -445,8 +433,6 @@ def _read_aws_profile() -> dict[str, str]:
     name = os.environ.get("AWS_PROFILE")
     if not name:
         return {}
-    from configparser import Error, RawConfigParser
-
     found: dict[str, str] = {}
     files = {
         os.environ.get("AWS_CONFIG_FILE") or "~/.aws/config": "default" if name == "default" else f"profile {name}",

@@ -23,8 +23,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
+lazy from html import unescape
 
 import msgspec
+lazy from cryptography.x509 import load_der_x509_certificate
 
 from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
 from api.client.failover import Server, connect_to_first_available_server, record_failure, set_send_timeout
@@ -397,8 +399,6 @@ class Client:
         except msgspec.DecodeError, UnicodeDecodeError:
             code = response.headers.get("X-Error-Code")
             found = _XML_MESSAGE.search(raw)
-            from html import unescape  # imported lazily to save memory in every process
-
             message = unescape(found[1].decode("utf-8", "replace")) if found else ""
             body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
         status = response.status
@@ -495,8 +495,6 @@ def _have_same_public_key(known: bytes, shown: bytes) -> bool:
     """Return whether two DER certificates have the same public key, as they do after a renewal during a command."""
     if known == shown:
         return True
-    from cryptography.x509 import load_der_x509_certificate  # imported lazily, because the import is slow
-
     try:
         return load_der_x509_certificate(known).public_key() == load_der_x509_certificate(shown).public_key()
     except ValueError:

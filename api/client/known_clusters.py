@@ -12,6 +12,7 @@ from pathlib import Path
 
 from api.client.resume_state import state_folder
 from cluster.config import FILE_NAME
+lazy from cluster.local.services import installed_services
 
 
 def remember_cluster(folder: Path, same: Collection[Path] = ()) -> None:
@@ -44,8 +45,6 @@ def remembered_and_service_clusters() -> list[Path]:
 
     A service whose folder this user cannot access is included only if there is no other cluster.
     """
-    from cluster.local.services import installed_services  # imported lazily to save memory in the supervisor
-
     folders = {one.folder.resolve() for one in installed_services()}
     usable = {*remembered_clusters(), *(one for one in folders if os.access(one / FILE_NAME, os.R_OK))}
     closed = (

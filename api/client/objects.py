@@ -15,6 +15,8 @@ from io import BufferedReader
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
+lazy from awscrt.checksums import crc64nvme
+
 from api.client.http import ATTEMPTS, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
@@ -158,8 +160,6 @@ class _DownloadChecksum:
         self._crc = "" if self._sha256 else response.headers.get("X-Crc64nvme", "")
         self._value = 0
         if self._crc:
-            from awscrt.checksums import crc64nvme
-
             self._add: Callable[[bytes, int], int] = crc64nvme
 
     def update(self, piece: bytes) -> None:

@@ -1,9 +1,6 @@
 """The progress meter of transfers, and escaping of text for a terminal."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from rich.progress import Progress  # takes 40 ms to import, and is seldom needed
+lazy from rich.progress import Progress
 
 
 def escape_for_terminal(text: str) -> str:

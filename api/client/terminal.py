@@ -14,6 +14,8 @@ from typing import Any
 
 import click
 import msgspec
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
 from api.client.progress import ProgressMeter, escape_for_terminal
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
@@ -39,9 +41,6 @@ def progress_meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Pr
     if quiet or sys.stderr is None or not sys.stderr.isatty():
         yield ProgressMeter(None)
         return
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
-
     sizes = (DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
     figures = sizes if in_bytes else (TextColumn("{task.completed:,.0f}"),)
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), *figures)

@@ -44,6 +44,8 @@ from cluster.local.supervisor import (
 )
 from cluster.process import ExternalProcess, find_process_by_pid_file, read_pid
 from cluster.work_folder import has_running_supervisor, persistent_cluster_folder, work_folder_if_running
+lazy from api.host.new_address import record_address_change
+lazy from api.operator.schema import StatusFacts
 
 _STATUS_TIMEOUT_S = 10.0  # how long `trilith down` waits for the cluster status
 _LOCK_RELEASE_S = 2.0  # how long the threads of a killed supervisor may still hold its lock
@@ -134,10 +136,6 @@ def change_host_address(folder: Path, new: str | None, peers: tuple[str, ...], *
         and read_address_change(config) is None
     ):
         return False
-    from api.host.new_address import (
-        record_address_change,  # imported late, to save megabytes of the supervisor's memory
-    )
-
     started = file_version(pid_file)
     has_changed = record_address_change(config, new, peers)
     if has_changed and new and config.s3.public_listen:
@@ -176,8 +174,6 @@ def warning_before_host_stop(folder: Path) -> str:
     """
     if not _is_multi_host_folder(folder):
         return ""
-    from api.operator.schema import StatusFacts  # imported late, to save the supervisor's memory
-
     try:
         with Client(
             local_root_connection_settings(load(folder / FILE_NAME), read_endpoints(folder).operator),

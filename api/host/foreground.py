@@ -39,6 +39,7 @@ from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import configure, redirect_log_to_file
 from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
 from cluster.process import release_freed_memory
+lazy from api.host.new_address import finish_address_change
 
 READY_TIMEOUT_S = 120.0  # a slower start prints a warning, but continues
 _STATUS_TIMEOUT_S = 5.0  # timeout of one status request
@@ -96,9 +97,6 @@ class _HostAddress:
 
     async def publish(self) -> None:
         if self._change is not None:
-            # Imported late, to save megabytes of the supervisor's memory.
-            from api.host.new_address import finish_address_change
-
             await finish_address_change(self._cluster_config, self._change, self._record_failure)
             self._change = None
 

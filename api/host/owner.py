@@ -10,6 +10,8 @@ from cluster.config import FILE_NAME
 from cluster.local.accounts import was_command_started_as_root
 from cluster.local.owner import act_as_cluster_owner
 from cluster.local.waiting import refuse_if_autojoin_waiting
+lazy from cluster.local.services import refuse_folder_outside_sandbox
+lazy from cluster.local.sudo import drop_root_permanently, give_folder_to_owner, readable_input_path
 
 
 def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
@@ -26,11 +28,6 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):
         make_folder_writable_for_cluster(folder, Path(named))
     if was_command_started_as_root():
-        from cluster.local.sudo import (  # imported late, to save the supervisor's memory
-            drop_root_permanently,
-            readable_input_path,
-        )
-
         if public := spec.public:
             public = replace(
                 public, certificate=readable_input_path(public.certificate), key=readable_input_path(public.key)
@@ -47,9 +44,6 @@ def make_folder_writable_for_cluster(cluster: Path, folder: Path, *, plan: bool 
 
     With `plan`, nothing is changed. Raises Refused (BadFolder, WrongOwner) or OSError if they cannot.
     """
-    from cluster.local.services import refuse_folder_outside_sandbox  # imported late, to save the supervisor's memory
-    from cluster.local.sudo import give_folder_to_owner
-
     refuse_folder_outside_sandbox(cluster, folder)
     if not plan:
         give_folder_to_owner(folder)

@@ -54,6 +54,9 @@ from cluster.process import EXTRAS_VARIABLE
 from cluster.tasks import leaf_exceptions
 from cluster.volumes import describe_missing_durability
 from cluster.work_folder import is_work_folder
+lazy from api.host.member_dirs import spread_members_over_folders
+lazy from api.host.new_node import add_node, plan_chunk_daemon
+lazy from api.operator.admin.requested_work import KINDS, BackgroundProcess
 
 
 def run_host(
@@ -165,9 +168,6 @@ def _stop_background_checks_and_restores(folder: Path) -> None:
     These processes outlive their API process, and would keep the drive of a stopped host busy.
     """
     if any((folder / RUN_NAME).glob("requested-*")):
-        # Imported late, because it is slow to import.
-        from api.operator.admin.requested_work import KINDS, BackgroundProcess
-
         for kind in KINDS:
             BackgroundProcess(load(folder / FILE_NAME), kind).stop()
 
@@ -254,10 +254,6 @@ def _load_config_for_spec(folder: Path, spec: HostSpec, *, follows_load: bool) -
     config = _add_chunk_daemons(load(folder / FILE_NAME), spec.chunkds)
     _check_creation_options(config, spec)
     if spec.member_dir:
-        from api.host.member_dirs import (
-            spread_members_over_folders,  # imported late, to save megabytes of the supervisor's memory
-        )
-
         config = spread_members_over_folders(config, spec.member_dir)
     members = len(config.member)
     first = len(config.founding_member_incarnations)  # a system service keeps passing the --members of its first start
@@ -325,11 +321,6 @@ def _add_chunk_daemons(config: Config, count: int | None) -> Config:
             "ShapeFixed",
             "this cluster has several hosts: start it, and run `trilith disk add` on the host of each new daemon",
         )
-    from api.host.new_node import (  # imported late, to save megabytes of the supervisor's memory
-        add_node,
-        plan_chunk_daemon,
-    )
-
     for _ in range(count - current):
         config, node = add_node(config, plan_chunk_daemon(config))
         print_message(f"added {node.name}")

@@ -17,6 +17,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.inventory import ListInventories
+lazy from api.steward.report_steps import ReportSteps
 
 _WAIT_S = 600.0
 """Maximum time that one step of the idle worker waits, so that the status can distinguish it from a step that hangs."""
@@ -59,8 +60,6 @@ class InventoryReports:
         due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms, level)]
         if not due:
             return False
-        from api.steward.report_steps import ReportSteps  # imported late: most stewards never need access control
-
         steps, has_advanced = ReportSteps(*self._parts, epoch), False
         for bucket, inventory in due:
             has_advanced |= await steps.run_next_step(bucket, inventory)

@@ -12,6 +12,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs
+lazy from api.steward.job_batches import JobBatchRunner
 
 POLL_S = 1.0
 """How often the steward checks for new jobs and retries waiting jobs. It is short because a person is waiting for the
@@ -45,8 +46,6 @@ async def _run_jobs(
     found = await MetaCalls(meta, config.timings).read_or_default(ListJobs(), JobsFound(()))
     on_inventory_due(found.inventory_due_ms)
     if jobs := [*found.jobs]:
-        from api.steward.job_batches import JobBatchRunner  # imported late: most stewards never need access control
-
         turns = JobBatchRunner(config, meta, sealer, readability)
         while jobs := [job for job in jobs if await turns.run_next_batch(job, epoch)]:
             if trio.current_time() >= until:

@@ -56,6 +56,7 @@ from metaraft.protocol.model import DEFAULT_BUCKET
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import create_member_files
+lazy from api.steward.process import run_steward
 
 _START_S = 120
 """The startup timeout of a store."""
@@ -238,7 +239,5 @@ async def _open_ports(nursery: trio.Nursery, apps: ApiComponents, ports: Ports) 
 
 async def _run_steward(config: Config) -> None:
     await trio.sleep(_STEWARD_DELAY_S)
-    from api.steward.process import run_steward
-
     (node,) = config.steward
     await run_steward(config, node, identity.NodeIdentity(config.cluster_id, node.name))

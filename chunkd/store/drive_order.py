@@ -16,6 +16,7 @@ from typing import NamedTuple
 from chunkd.store.layout import Layout, chunk_folders, parse_chunk_file_name
 from cluster.disk import Disk
 from cluster.linux import fcntl
+lazy from cluster.sorted_records import SortedRecords
 
 GROUP_INODES = 1024
 
@@ -51,8 +52,6 @@ def files_in_drive_order(layout: Layout, after: FilePosition | None) -> Iterator
 
     Raises OSError if a folder cannot be listed, or if the listing cannot be written to a temporary file.
     """
-    from cluster.sorted_records import SortedRecords  # imported late, because only hard drives need it
-
     listed = SortedRecords(layout.temp)
     for space, first_byte in chunk_folders(Disk(), layout):
         with os.scandir(layout.chunk_folder(space, first_byte)) as entries:

@@ -14,6 +14,8 @@ import traceback
 from collections.abc import Callable, Collection
 from typing import NoReturn
 
+lazy from setproctitle import setproctitle
+
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
 from cluster.installed import record_package_install_times
@@ -86,8 +88,6 @@ def _grow_intern_table() -> None:
 
 def _reset_as_after_exec(command: list[str], ready: int | None, kept: Collection[int]) -> None:
     """Give this process the descriptors, signals and command line that it would have after an exec."""
-    from setproctitle import setproctitle
-
     # The closed descriptors include the supervisor's lock, and the pipe whose closing lets `Popen` return in the
     # parent.
     for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, ready, *kept}:

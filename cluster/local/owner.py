@@ -21,6 +21,7 @@ from cluster.work_folder import (
     persistent_cluster_folder,
     work_folder_if_running,
 )
+lazy from cluster.local.sudo import switch_to_cluster_owner
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
@@ -36,11 +37,8 @@ def act_as_cluster_owner(folder: Path, *, starts: bool = False, mark: str = _CLU
     """
     if (owner := cluster_owner_to_switch_to(folder, mark)) is None:
         return
-    if os.geteuid() == 0:
-        from cluster.local.sudo import switch_to_cluster_owner  # imported lazily to save memory in the supervisor
-
-        if switch_to_cluster_owner(owner, folder):
-            return
+    if os.geteuid() == 0 and switch_to_cluster_owner(owner, folder):
+        return
     if os.path.exists(private := folder / os.path.dirname(mark)) or not os.access(folder, os.X_OK):
         if not starts or has_running_supervisor(folder) or not os.access(private, os.R_OK | os.X_OK):
             raise wrong_user_error(folder)

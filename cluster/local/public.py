@@ -23,26 +23,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from cluster import import_lazily
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.x509 import oid
+
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import make_key_pair, sign_certificate
 from cluster.ports import is_loopback
 from cluster.wall_clock import EARLIEST_S
-
-if TYPE_CHECKING:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509 import oid
-else:  # the certificate library is imported lazily, because most processes need only this module's file names
-    x509 = import_lazily("cryptography.x509")
-    oid = import_lazily("cryptography.x509.oid")
-    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
-    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 CERTIFICATE, KEY = "public.pem", "public.key"
 CA_CERTIFICATE, CA_KEY = "public-ca.pem", "public-ca.key"

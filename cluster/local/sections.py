@@ -28,6 +28,7 @@ from cluster.local.supervisor import PID_FILE
 from cluster.process import read_pid
 from cluster.text import decode_text, encode_like_original
 from cluster.work_folder import RUN_NAME, UNSTORED_FILE
+lazy from cluster.local.toml_text import edit_toml_text
 
 LOCK_FILE = "cluster.toml.lock"
 
@@ -51,8 +52,6 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
             after = dump_raw_config(wanted).encode()
             # If the file was edited by hand, change its text in place to keep the comments and formatting.
             if before != dump_raw_config(current).encode() or parse_toml(after, file) != wanted:
-                from cluster.local.toml_text import edit_toml_text  # imported lazily to save memory in all forks
-
                 after = encode_like_original(before, edit_toml_text(decode_text(before), wanted))
             if validate_config(parse_toml(after, file) | base, file) != config:
                 raise Refused(

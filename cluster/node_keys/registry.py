@@ -17,28 +17,18 @@ Rules:
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
+lazy from cryptography import exceptions, x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
-from cluster import import_lazily
 from cluster.config import CHUNK_DAEMON, MEMBER
 from cluster.errors import Refused
 from cluster.identity import peer_name, peer_role
 from cluster.limits import NODE_KEYS_MAX
-
-if TYPE_CHECKING:
-    from cryptography import exceptions, x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
-else:  # imported lazily, because nodes on Unix sockets have no certificates
-    exceptions = import_lazily("cryptography.exceptions")
-    x509 = import_lazily("cryptography.x509")
-    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
-    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
-    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 RECIPIENT = "recipient"
 """The pseudo role, in the node key registry, of the key with which a host decrypts the files that hosts share. No

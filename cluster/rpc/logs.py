@@ -8,6 +8,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.rpc.server import Request
+lazy from cluster.local.log_search import LogFilter, search_logs
 
 SEARCH_TIMEOUT_S = 10.0
 """The timeout of a log search, which is needed because the drive with the logs may hang."""
@@ -27,8 +28,6 @@ async def search_logs_as_json(config: Config, body: bytes) -> bytes:
 
     Raises Refused (BadRequest) for an invalid filter, and Unavailable (DriveHangs) if the search times out.
     """
-    from cluster.local.log_search import LogFilter, search_logs  # imported lazily, because most processes never need it
-
     try:
         wanted = msgspec.json.decode(body, type=LogFilter)
     except UNDECODABLE as error:

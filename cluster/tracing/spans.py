@@ -10,7 +10,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import IntEnum
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -18,9 +17,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, Service
 from cluster.rpc.transfer import TransferStream
-
-if TYPE_CHECKING:
-    from cluster.tracing.exporter import SpanExporter
+lazy from cluster.tracing.exporter import SpanExporter
 
 VARIABLES = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
 RATIO_VARIABLE = "OTEL_TRACES_SAMPLER_ARG"
@@ -45,8 +42,6 @@ def open_exporter(role: str, node: str) -> SpanExporter | None:
     try:
         _require_otlp_over_http()
         ratio = None if _environment_variable_values("OTEL_TRACES_SAMPLER") else _sampling_ratio()
-        from cluster.tracing.exporter import SpanExporter  # imported lazily, because the SDK uses several MiB of memory
-
         return SpanExporter(
             names, ratio, joins="tracecontext" in _environment_variable_values("OTEL_PROPAGATORS", "tracecontext")
         )

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
+lazy import tempfile
 
 import msgspec
 import trio
@@ -109,8 +110,6 @@ class BackupServer:
         folder = choose_temporary_folder(*self._folders, self._snapshot_size_estimate())
         if folder == self._folders[0]:
             return nullcontext(folder)
-        import tempfile  # imported late, because an idle member does not need it
-
         return tempfile.TemporaryDirectory(prefix="trilith-snapshot-", dir=folder)
 
     def _snapshot_size_estimate(self) -> int:

@@ -28,15 +28,12 @@ import zlib
 from collections.abc import Sequence
 from functools import lru_cache
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from metaraft.protocol.iam.changes import Subjects
-
-if TYPE_CHECKING:
-    # Only for type checking, so that the API process does not load the Raft library.
-    from metaraft.raft.core import CoreStatus
+lazy from metaraft.raft.core import CoreStatus
 
 NO_VOTE = -1
 """The value of `Notice.membership` if the member is not a voter, or if its membership is not committed."""

@@ -70,6 +70,7 @@ from metaraft.rows.lookups import access_changes_since, bucket_row
 from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
 from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
+lazy from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
 
 NOTICE_AGE_HEARTBEATS_MAX = 3
 """The maximum age, in heartbeat intervals, at which a member's published Raft state is still trusted."""
@@ -258,10 +259,6 @@ class DirectReader:
     def _run_frequent_query(
         self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int
     ) -> DirectReadResult:
-        from metaraft.query.frequent import (
-            FREQUENT_QUERY_FUNCTIONS,  # imported late, because an idle process does not need it
-        )
-
         return FREQUENT_QUERY_FUNCTIONS[type(query)](rows, space, query, self._rows_max), *access_changes_since(
             rows, known
         )

@@ -30,6 +30,7 @@ from metaraft.rows.tree import Tree
 from metaraft.snapshot.batches import RowBatch, RowBatchReader, write_row_batches_to_file
 from metaraft.storage.inspect import DatabaseIdentity
 from metaraft.storage.spool import decode_keys
+lazy from metaraft.snapshot.file_order import read_in_file_order
 
 LENGTH = struct.Struct(">I")
 
@@ -117,9 +118,6 @@ class CopyWorker:
         self._cleanup, sweep = ExitStack(), None
         self._folder = Path(job.file).parent if job.file else Path(job.directory)
         if used_tree_page_bytes(tree.env) >= FILE_ORDER_BYTES_MIN:
-            # Imported late, because an idle member does not need it.
-            from metaraft.snapshot.file_order import read_in_file_order
-
             sweep = read_in_file_order(tree, Path(job.directory), self._folder, self._cleanup)
         self._reader = RowBatchReader(job.directory, job.batch_bytes, sweep)
         self._unsynced_bytes = 0

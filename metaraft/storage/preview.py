@@ -8,6 +8,7 @@ import heapq
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
+lazy import tempfile
 
 import lmdb
 
@@ -94,8 +95,6 @@ class InMemoryPreview:
         changes, index, term = self.rows.changes(), self.applied, self._term
 
         def copy(file: Path) -> DatabaseIdentity:
-            import tempfile  # imported late, because an idle member does not need it
-
             with translate_lmdb_errors(file), tempfile.TemporaryDirectory(dir=file.parent) as draft:
                 _write_compact_copy(self._env, Path(draft, DATA_FILE))
                 with closing(open_environment(Path(draft), self._map_bytes, create=False)) as env:

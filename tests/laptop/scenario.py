@@ -17,6 +17,18 @@ from pathlib import Path
 
 import click
 from click.testing import CliRunner
+lazy from hidden import pretend
+
+lazy import trilith
+lazy from api.cli.main import main as root_command
+lazy from api.cli.objects.equal_files import stat_for_fingerprint
+lazy from api.cli.objects.objects import fetch_objects_into_folder
+lazy from api.cli.output import SkippedObjects
+lazy from api.cli.times import parse_time
+lazy from api.client import multipart
+lazy from api.client.names import Name
+lazy from api.client.resume_state import open_resume_file, uploads_folder
+lazy from cluster.errors import suppress_refused
 
 WITHOUT_CLUSTER = ("login", "profile", "completion", "man", "metrics dashboard", "metrics alerts")
 ALIKE = ("Dir/a", "dir/a", "README", "Readme", "cafe\u0301", "caf\u00e9")
@@ -25,9 +37,7 @@ BINARY = b"\r\n\x1a\n\xff\0"
 
 
 def run(*words, code=0, **options):
-    from api.cli.main import main
-
-    done = CliRunner().invoke(main, [*map(str, words)], catch_exceptions=False, **options)
+    done = CliRunner().invoke(root_command, [*map(str, words)], catch_exceptions=False, **options)
     assert done.exit_code == code, (words, done.exit_code, done.output)
     return done
 
@@ -67,13 +77,6 @@ def check_help_and_refusals(trilith):
 
 def check_files(platform):
     """The parts of a transfer that depend on the system."""
-    from api.cli.objects.equal_files import stat_for_fingerprint
-    from api.cli.objects.objects import fetch_objects_into_folder
-    from api.cli.output import SkippedObjects
-    from api.cli.times import parse_time
-    from api.client.names import Name
-    from api.client.resume_state import open_resume_file, uploads_folder
-    from cluster.errors import suppress_refused
 
     def write(key, file):
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -99,8 +102,6 @@ def check_files(platform):
 
 
 def check_transfers():
-    from api.client import multipart
-
     multipart.LARGE_BYTES = 5 << 20
     Path("up/sub").mkdir(parents=True)
     files = {"a.js": BINARY, "sub/\u732b.txt": b"cat", "large": hashlib.shake_128().digest(6 << 20)}
@@ -157,11 +158,7 @@ def main():
         parser.add_argument(name)
     given = parser.parse_args()
     if given.pretend:
-        from hidden import pretend
-
         pretend(given.pretend)
-    import trilith
-
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         os.environ.update(XDG_CONFIG_HOME=folder, XDG_STATE_HOME=folder)
         check_help_and_refusals(trilith)

@@ -8,6 +8,8 @@ import os
 import sys
 from pathlib import Path
 
+lazy from metaraft.__main__ import main as member
+
 _real = os.fdatasync
 
 
@@ -21,8 +23,6 @@ def main() -> int:
         _real(fd)
 
     os.fdatasync = fdatasync  # type: ignore[assignment]
-    from metaraft.__main__ import main as member
-
     return member()
 
 

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +16,11 @@ from api.client.progress import escape_for_terminal
 from api.operator.declarations.file.applying import apply_declaration_file, long_timeout_client
 from api.operator.declarations.file.writing import format_toml, write_secret_files
 from api.operator.declarations.schema import ExportResult
-
-if TYPE_CHECKING:
-    from api.operator.declarations.site import TargetCluster
+lazy from api.host.session import run_with_cluster
+lazy from api.operator.declarations.export import export_cluster_declaration as read
+lazy from api.operator.declarations.site import TargetCluster
+lazy from cluster.identity import read_cluster_keys, read_credentials
+lazy from cluster.sealing import Sealer
 
 
 @click.command()
@@ -75,8 +76,6 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
             "secrets cannot be exported over the network; run --secrets in a shell on any host of the cluster"
         )
     else:
-        from api.operator.declarations.export import export_cluster_declaration as read  # slow to import
-
         found = read_with_local_cluster_access(cluster.directory, partial(read, with_secrets=True))
         found.declaration = write_secret_files(folder, found.declaration)
     print_json(found) if as_json else click.echo(format_toml(found.declaration), nl=False)
@@ -87,11 +86,6 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
 def read_with_local_cluster_access[T](directory: str | None, read: Callable[[TargetCluster], Awaitable[T]]) -> T:
     """Call `read` with direct access to the metadata and the cluster key (the master encryption key). Works only on a
     host of the cluster, because no other machine has the cluster key."""
-    from api.host.session import run_with_cluster  # imported here because these modules load slowly
-    from api.operator.declarations.site import TargetCluster
-    from cluster.identity import read_cluster_keys, read_credentials
-    from cluster.sealing import Sealer
-
     config = load_cluster_config(directory)
     sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
     root = read_credentials(config.path(config.identity.credentials)).account_id

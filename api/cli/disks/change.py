@@ -26,6 +26,9 @@ from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.operator.admin.disks.requests import report_outcome
 from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
+lazy from api.host.admin.cancel import cancel_removal
+lazy from api.host.admin.disks import change_disk
+lazy from api.host.admin.reshape import remove_server_folder
 
 WEIGHT_RANGE = click.IntRange(0, 2**63 - 1)
 
@@ -127,9 +130,6 @@ def remove(
             "`trilith disk drain NAME --cancel` cancels a drain"
         )
     if "/" in name:
-        from api.host.admin.cancel import cancel_removal  # slow to import
-        from api.host.admin.reshape import remove_server_folder
-
         if find_remote_operator_settings(*cluster):
             raise click.UsageError("to remove a folder of `trilith server`, run this command on that server")
         printer.is_confirmed = yes
@@ -148,8 +148,6 @@ def _execute_disk_request(
     if remote := find_remote_operator_settings(*cluster):
         _send_remote_disk_request(remote, name, request, printer, yes=yes)
     else:
-        from api.host.admin.disks import change_disk  # slow to import, and not needed for a remote cluster
-
         change_disk(load_cluster_config(cluster.directory), name, request, printer)
 
 

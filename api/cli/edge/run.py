@@ -4,10 +4,10 @@ import ipaddress
 import os
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
+lazy import trio
 
 from api.cli.options import SizeType
 from api.protocols.origin.token import EdgeToken, parse_token
@@ -16,9 +16,19 @@ from cluster.input_files import read_text
 from cluster.limits import MIB
 from cluster.linux import require_linux
 from cluster.ports import format_listen_address, is_loopback
-
-if TYPE_CHECKING:
-    from api.edge.server.process import EdgeSettings
+lazy from api.edge.cache.store import CacheStore
+lazy from api.edge.server.process import EdgeSettings, run_edge
+lazy from api.protocols.origin.addresses import origin_tls_context, validate_origin_url
+lazy from api.runtime.server.certificates import ReloadingCertificate
+lazy from api.runtime.server.lifetime import await_shutdown_signal, tune_memory_management
+lazy from api.runtime.server.sockets import bind
+lazy from cluster.disk import lock_folder
+lazy from cluster.installed import install_import_version_guard, reexec_process
+lazy from cluster.limits import Timings
+lazy from cluster.local.owner import act_as_cluster_owner
+lazy from cluster.local.sudo import drop_root_permanently
+lazy from cluster.log import configure, get_logger
+lazy from cluster.process import apply_memory_limit, raise_open_files_limit
 
 TOKEN_VARIABLE = "TRILITH_EDGE_TOKEN"  # noqa: S105 - the name of a variable
 
@@ -88,14 +98,6 @@ def run(
     TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
     """
     require_linux()
-    from api.edge.cache.store import CacheStore
-    from api.edge.server.process import EdgeSettings
-    from api.protocols.origin.addresses import origin_tls_context
-    from api.runtime.server.certificates import ReloadingCertificate
-    from api.runtime.server.sockets import bind
-    from cluster.local.owner import act_as_cluster_owner
-    from cluster.local.sudo import drop_root_permanently
-
     if size < _SIZE_BYTES_MIN:
         raise click.BadParameter("the cache size must be at least 1MiB", param_hint="--size")
     if tls_key and not tls_cert:
@@ -123,8 +125,6 @@ def run(
 
 
 def _read_edge_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> EdgeToken:
-    from api.protocols.origin.addresses import validate_origin_url
-
     text = "" if file else os.environ.get(TOKEN_VARIABLE, "")
     path = Path(file or directory / "token")
     try:
@@ -149,8 +149,6 @@ def _validate_proxy_networks(networks: tuple[str, ...]) -> None:
 
 
 def _lock_cache_folder(directory: Path) -> int:
-    from cluster.disk import lock_folder
-
     try:
         (directory / "chunks").mkdir(0o700, parents=True, exist_ok=True)
         return lock_folder(directory / "chunks")
@@ -161,15 +159,6 @@ def _lock_cache_folder(directory: Path) -> int:
 
 
 def _run_edge_until_signal(settings: EdgeSettings) -> None:
-    import trio
-
-    from api.edge.server.process import run_edge
-    from api.runtime.server.lifetime import await_shutdown_signal, tune_memory_management
-    from cluster.installed import install_import_version_guard, reexec_process
-    from cluster.limits import Timings
-    from cluster.log import configure, get_logger
-    from cluster.process import apply_memory_limit, raise_open_files_limit
-
     async def until_signal() -> None:
         stopping = trio.Event()
         async with trio.open_nursery() as nursery:

@@ -33,6 +33,7 @@ from cluster.local.listed_hosts import read_hosts
 from cluster.local.owner import act_as_cluster_owner
 from cluster.local.sudo import readable_input_path
 from cluster.local.takeover import refuse_minio_data
+lazy from api.operator.declarations.file.reading import read_declaration
 
 _STDIN = "-"
 # A container may set these listen options to empty strings, which mean "not set".
@@ -139,8 +140,6 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
     read_hosts(hosts)  # rejects an invalid host list or secret before any process starts
     read_secret(secret_file)
     if options["apply_file"]:
-        from api.operator.declarations.file.reading import read_declaration  # slow to import
-
         read_declaration(options["apply_file"])
     spec = build_host_spec(
         cluster_directory(directory), options | {name: options[name] or None for name in _LISTEN_OPTIONS}

@@ -51,6 +51,7 @@ from cluster.local.systemd import cluster_systemd_unit
 from cluster.local.takeover import has_cluster, refuse_minio_data
 from cluster.local.waiting import refuse_if_autojoin_waiting
 from cluster.work_folder import work_folder_if_running
+lazy from api.cli.edge.service import build_edge_unit
 
 
 @click.command()
@@ -156,8 +157,6 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
     """
     folder, executable = cluster_directory(directory).absolute(), str(Path(sys.executable).with_name("trilith"))
     if edge is not None:
-        from api.cli.edge.service import build_edge_unit
-
         click.echo(build_edge_unit(executable, folder, user, edge), nl=False)
         return
     if not folder.is_dir():

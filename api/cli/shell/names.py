@@ -8,6 +8,10 @@ from collections.abc import Callable
 import click
 from click.shell_completion import CompletionItem
 
+lazy from api.client import listings, names
+lazy from api.client.endpoint import find_connection_settings
+lazy from api.client.http import Client
+
 TIMEOUT_S = 1.5
 """The time limit for looking up shell completions in the cluster. It is short, because the user is waiting at the
 prompt."""
@@ -73,10 +77,6 @@ def _run_with_timeout(seconds: float, act: Callable[[], None]) -> None:
 
 
 def _list_matching_names(directory: str | None, endpoint: str | None, incomplete: str, only_buckets: bool) -> list[str]:
-    from api.client import listings, names
-    from api.client.endpoint import find_connection_settings
-    from api.client.http import Client
-
     name = names.without_scheme(incomplete)
     scheme = incomplete.removesuffix(name)
     with Client(find_connection_settings(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:

@@ -36,6 +36,8 @@ from cluster.errors import Refused
 from cluster.identity import random_credentials
 from cluster.input_files import input_file_name, read_secret, read_text
 from cluster.local.key_files import replace_root_secret
+lazy from api.host.sharing import ChangePublisher
+lazy from cluster.host_files import ROOT_KEY
 
 PERMISSIONS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
 _PAIRING_HINT = "give one --permissions for all buckets, or one after each --bucket"
@@ -218,9 +220,6 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
         raise Refused(
             "BadSecret", "the secret key is not valid: it must be 8 to 128 printable ASCII characters without spaces"
         )
-    from api.host.sharing import ChangePublisher  # takes 0.1 s to import, and the other key commands do not need it
-    from cluster.host_files import ROOT_KEY
-
     sharing = ChangePublisher(config)
     until_s = replace_root_secret(config, secret, lambda: sharing.publish_local_files(ROOT_KEY), revoke=revoke)
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

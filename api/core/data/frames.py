@@ -8,18 +8,12 @@
 
 from collections import deque
 from collections.abc import Buffer
-from typing import TYPE_CHECKING
 
 import trio
+lazy import zstandard
 
-from cluster import import_lazily
 from cluster.errors import Corrupt
 from metaraft.protocol.compression import FRAME_BYTES, Frames
-
-if TYPE_CHECKING:
-    import zstandard
-else:  # imported lazily, because many clusters do not use compression
-    zstandard = import_lazily("zstandard")
 
 _LEVEL = 1
 

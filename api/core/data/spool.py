@@ -15,8 +15,10 @@ import zlib
 from collections.abc import Callable
 from math import inf
 from pathlib import Path
+lazy import tempfile
 
 import trio
+lazy from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from cluster.config import Config
 from cluster.errors import Unavailable
@@ -74,8 +76,6 @@ class _UnnamedFile:
         if self._folder.limits.is_disk_nearly_full(total, free):
             return False
         if self._fd < 0:
-            import tempfile  # imported late to save memory on an idle server
-
             with tempfile.TemporaryFile(dir=self._folder.path, buffering=0) as file:
                 self._fd = os.dup(file.fileno())
             weakref.finalize(self, _close_in_thread, self._fd).atexit = False
@@ -89,9 +89,6 @@ class Spool:
     """A queue of `size` bytes that is first filled and then emptied. `waited_s` is the time between the appends."""
 
     def __init__(self, folder: SpoolFolder) -> None:
-        # Imported lazily to save memory in processes that never spool.
-        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-
         self.size = 0
         self.waited_s = 0.0
         self._appended_at = trio.current_time()

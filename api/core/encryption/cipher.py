@@ -14,7 +14,10 @@ import hmac
 import os
 import struct
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+
+lazy from cryptography.hazmat.primitives import ciphers, hashes
+lazy from cryptography.hazmat.primitives import hmac as macs
 
 from api.core.encryption.sealing import (
     KEY_BYTES,
@@ -25,7 +28,6 @@ from api.core.encryption.sealing import (
     seal,
     unseal,
 )
-from cluster import import_lazily
 from cluster.limits import KIB
 from metaraft.protocol.model import (
     AssembledBody,
@@ -38,14 +40,6 @@ from metaraft.protocol.model import (
     Version,
     pack_part_numbers_and_sizes,
 )
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives import ciphers, hashes
-    from cryptography.hazmat.primitives import hmac as macs
-else:  # imported lazily, because many clusters do not use encryption
-    ciphers = import_lazily("cryptography.hazmat.primitives.ciphers")
-    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
-    macs = import_lazily("cryptography.hazmat.primitives.hmac")
 
 type Checksums = dict[ChecksumAlgorithm, Checksum]
 

@@ -7,9 +7,10 @@ content.
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
+lazy from cryptography.hazmat.primitives.ciphers import CipherContext
 
 from api.core.encryption.cipher import (
     ObjectKey,
@@ -22,9 +23,6 @@ from api.core.encryption.cipher import (
 from api.core.encryption.sealing import bad_seal_error
 from metaraft.protocol.model import ChunkRef, Inline, PartHead, UploadedPart, Version
 from metaraft.protocol.queries.uploads import PartsListed
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers import CipherContext
 
 
 class _RangeWithPartKey(NamedTuple):

@@ -9,22 +9,14 @@ a corrupt seal.
 import hmac
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-from cluster import import_lazily
+lazy from cryptography import exceptions
+lazy from cryptography.hazmat.primitives import hashes
+lazy from cryptography.hazmat.primitives.ciphers import aead
+lazy from cryptography.hazmat.primitives.kdf import hkdf
+
 from cluster.errors import Corrupt
 from metaraft.protocol.encryption import MODE_NAMES, EncryptionMode
-
-if TYPE_CHECKING:
-    from cryptography import exceptions
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.ciphers import aead
-    from cryptography.hazmat.primitives.kdf import hkdf
-else:  # imported lazily, because many clusters do not use encryption
-    exceptions = import_lazily("cryptography.exceptions")
-    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
-    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
-    hkdf = import_lazily("cryptography.hazmat.primitives.kdf.hkdf")
 
 KEY_BYTES = 32
 

@@ -34,6 +34,7 @@ from cluster.tasks import open_unwrapping_nursery
 from cluster.text import human_bytes
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import MetaClient
+lazy from api.host.admin.lost_advice import describe_backups_with_lost_chunks
 
 
 def run_check(
@@ -106,9 +107,6 @@ def report_check_result(config: Config, request: CheckRequest, report: Report, o
 
 def report_backups_with_lost_chunks(config: Config, report: Report, observer: ActionObserver) -> None:
     """Tell the user which full backups contain the lost chunks."""
-    # Imported late: it is slow to import, and works only on Linux.
-    from api.host.admin.lost_advice import describe_backups_with_lost_chunks
-
     for line in describe_backups_with_lost_chunks(config, report):
         observer.notice(escape_for_terminal(line))
 

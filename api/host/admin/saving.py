@@ -12,6 +12,7 @@ from cluster.local.sudo import as_invoking_user, needs_root_to_write, write_file
 from cluster.log import log_only_errors
 from metaraft.backup.backup_file import Manifest
 from metaraft.backup.save import ProgressListener, save_backup
+lazy from api.host.backup.opening import scratch_folder, scratch_parent_folder
 
 
 def save_metadata_snapshot(
@@ -33,10 +34,6 @@ def save_metadata_snapshot(
     )
     if not needs_root_to_write(file.parent):
         return save_to(file)
-    from api.host.backup.opening import (  # imported late, because it is slow to import
-        scratch_folder,
-        scratch_parent_folder,
-    )
 
     def export() -> None:
         with draft.open("rb") as content:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from api.host.folders.folder import FolderScan, HostFolder
 from api.host.folders.own_files import HostFilesCopy
+lazy from metaraft.recovery.sources import find_metadata_sources
 
 HISTORY_MAX = 1000
 """The maximum number of earlier generations (versions) that `cluster.copy` lists. Any older generation is assumed to be
@@ -84,10 +85,6 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
     older = [one for one, copy in copies.items() if one not in newer and includes_majority_generation(chosen, copy)]
     if len(older) < len(newer):
         return False
-    from metaraft.recovery.sources import (
-        find_metadata_sources,  # imported late, because a normal start does not need it
-    )
-
     ours, theirs = ([each for one in side for each in find_metadata_sources(one.path)] for side in (newer, older))
     return any(one.has_forked_from(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 

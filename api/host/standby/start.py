@@ -1,4 +1,4 @@
-"""The steps of a server's start that concern a standby. Their code is imported late, to save the supervisor's
+"""The steps of a server's start that concern a standby. Their code is imported lazily, to save the supervisor's
 memory."""
 
 from collections.abc import Callable, Iterator
@@ -15,6 +15,8 @@ from cluster.host_files import STANDBY_FILE
 from cluster.identity import Credentials
 from cluster.local.standby import REUSED_FOLDER, decode_standby_record, read_standby_record
 from cluster.planner.model import Choices
+lazy from api.host.standby.folders import prepare_standby_folders
+lazy from api.host.standby.promotion import finish_promotion
 
 
 @contextmanager
@@ -33,15 +35,11 @@ def open_server_folders(
     """
     after_opening = None
     if (token := (token or "").strip()) and not _has_token(spec.folders, token):
-        from api.host.standby.folders import prepare_standby_folders
-
         after_opening = prepare_standby_folders(spec, token, key, choices, discard_newer=discard_newer)
     with open_folders(spec, create) as folders:
         if after_opening is not None:
             after_opening(folders)
         if (record := read_standby_record(folders.base)) and record.stage == "promoting":
-            from api.host.standby.promotion import finish_promotion
-
             finish_promotion(folders, record)
         yield folders
 

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from copy import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -77,9 +77,11 @@ from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices, Plan
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
-
-if TYPE_CHECKING:
-    from api.host.admin.preview import LayoutPreview
+lazy from api.host.admin.preview import LayoutPreview, preview_start
+lazy from api.host.member_dirs import move_members_to_separate_folders
+lazy from api.migration.minio.takeover.child import run_in_child_process
+lazy from api.migration.minio.takeover.preview import preview_takeover
+lazy from api.migration.minio.takeover.steps import Takeover
 
 _DEFAULT_CONFIG = Config(format=1, cluster_id="")
 _BITNAMI_DIR = Path("/bitnami/minio")
@@ -260,12 +262,8 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
 def _preview_layout(
     given: Sequence[Path], paths: Sequence[Path], choices: Choices, for_takeover: dict[str, str] | None
 ) -> LayoutPreview:
-    from api.host.admin.preview import preview_start  # imported late, to save the supervisor's memory
-
     if for_takeover is None or any(map(has_cluster, paths)):
         return preview_start(paths, choices)
-    from api.migration.minio.takeover.preview import preview_takeover
-
     return preview_takeover(given, paths, for_takeover, choices)
 
 
@@ -313,15 +311,12 @@ def _take_over_minio_data(
     choices: Choices,
 ) -> None:
     """Run the takeover of MinIO's data in a forked child process. Exits unless the takeover succeeds."""
-    from api.migration.minio.takeover.child import run_in_child_process  # imported late: most servers never need it
 
     def take_over() -> None:
         # Set both variables before SQLite is imported, because it reads them only then. Long listings are stored on the
         # data drive, because a container's /tmp may be read-only.
         os.environ.setdefault("SQLITE_TMPDIR", str(spec.folder))
         os.environ.setdefault("TMPDIR", "/tmp" if os.access("/tmp", os.W_OK) else "/dev/shm")  # noqa: S108
-        from api.migration.minio.takeover.steps import Takeover
-
         Takeover(spec, given, variables, certificate, create, choices).run()
 
     with run_in_child_process(take_over) as wait:
@@ -405,8 +400,6 @@ def _create_cluster(
 
 
 def _move_members_to_distinct_folders(config: Config, folders: Sequence[Path]) -> Config:
-    from api.host.member_dirs import move_members_to_separate_folders  # imported late: a single folder never needs it
-
     try:
         return move_members_to_separate_folders(config, folders)
     except (Refused, OSError) as error:

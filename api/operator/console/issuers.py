@@ -22,7 +22,6 @@ import time
 from collections.abc import Awaitable, Callable
 from copy import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import quote_plus, urlencode, urljoin, urlsplit
 
 import msgspec
@@ -50,9 +49,7 @@ from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
-
-if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import TokenIdentity
+lazy from api.protocols.iam.sts.tokens import TokenIdentity
 
 SIGN_IN_TIMEOUT_S = 900
 """How long a user has to complete the sign-in at the identity provider."""

@@ -5,7 +5,6 @@ import re
 import time
 from copy import replace
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import msgspec
@@ -26,9 +25,8 @@ from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import Entity, Role
 from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
-
-if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import TokenIdentity
+lazy from api.protocols.iam.external.web import sign_in
+lazy from api.protocols.iam.sts.tokens import TokenIdentity
 
 _ACTION = "AssumeRoleWithWebIdentity"
 _SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
@@ -107,8 +105,6 @@ class RoleAssumer:
     async def _session_from_issuer_policies(
         self, request: Request, config: OidcConfig, identity: TokenIdentity, lasts_s: int
     ) -> Session:
-        from api.protocols.iam.external.web import sign_in  # imported lazily, because most clusters have no issuer
-
         await self.meta.require_level(EXTERNAL_USERS_LEVEL, "Policies from an issuer")
         request.notes.user, now = _session_name(identity), int(time.time())
         user = await sign_in(PermissionCollector(self.meta, self.account, request.deadline), config, identity.claims)

@@ -19,6 +19,10 @@ from cluster.errors import Refused
 from cluster.input_files import BYTES_MAX
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
+lazy from api.operator.declarations.apply import apply_declaration_to_cluster
+lazy from api.operator.declarations.export import export_cluster_declaration
+lazy from api.operator.declarations.schema import APPLY_S_MAX, parse_declaration
+lazy from api.operator.declarations.site import TargetCluster
 
 
 def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer, root: str, root_key: str) -> Blueprint:
@@ -29,9 +33,6 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
     @described(returns=dict[str, Any])
     async def export_declaration() -> ResponseReturnValue:
         """Export the cluster's declaration as JSON, like `trilith export`, without secrets."""
-        from api.operator.declarations.export import export_cluster_declaration
-        from api.operator.declarations.site import TargetCluster
-
         begin_request("admin:ExportDeclaration")
         return jsonify(await export_cluster_declaration(TargetCluster(meta, config, sealer, root))), NO_STORE
 
@@ -50,10 +51,6 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
         return await apply_or_plan(plan=True)
 
     async def apply_or_plan(*, plan: bool) -> ResponseReturnValue:
-        from api.operator.declarations.apply import apply_declaration_to_cluster
-        from api.operator.declarations.schema import APPLY_S_MAX, parse_declaration
-        from api.operator.declarations.site import TargetCluster
-
         message = request.message
         values = await read_json(
             message, dict[str, Any], BYTES_MAX, what="a declaration", limit="declaration_bytes_max"

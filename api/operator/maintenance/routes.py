@@ -54,6 +54,7 @@ from api.runtime.openapi.operations import described
 from api.runtime.workers.tasks import CancelDriveChange, run_task_in_subprocess
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
+lazy from api.operator.admin.disks.requests import execute_disk_request
 
 
 def maintenance_blueprint(
@@ -127,10 +128,6 @@ def maintenance_blueprint(
         return "", 204
 
     def respond_to_disk_request(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
-        from api.operator.admin.disks.requests import (
-            execute_disk_request,  # imported late: it loads the repair code, which an API process rarely needs
-        )
-
         async def work() -> DiskOutcome:
             await nodes.polls.poll_skipped_daemons()
             left = (

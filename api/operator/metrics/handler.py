@@ -14,6 +14,9 @@ from collections.abc import Iterator
 
 import trio
 from quart import Blueprint, ResponseReturnValue
+lazy from prometheus_client.core import Metric
+lazy from prometheus_client.exposition import choose_encoder
+lazy from prometheus_client.registry import Collector
 
 from api.core.access.bearer import parse_credentials
 from api.operator.metrics.process import ProcessMetrics
@@ -28,6 +31,7 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import read_token
 from cluster.log import get_logger
+lazy from api.operator.metrics import families, host
 
 _log = get_logger("metrics")
 
@@ -107,13 +111,6 @@ class Metrics:
     def _render_metrics(
         self, accept: str, processes: dict[str, ProcessMetrics | None], tables: list[MetricTable]
     ) -> tuple[bytes, str]:
-        # Imported at the first scrape, because the import takes a third as long as the start of this process.
-        from prometheus_client.core import Metric
-        from prometheus_client.exposition import choose_encoder
-        from prometheus_client.registry import Collector
-
-        from api.operator.metrics import families, host
-
         class ScrapeCollector(Collector):
             def collect(_self) -> Iterator[Metric]:  # noqa: N805 - `self` is the enclosing Metrics object
                 yield from families.process_metric_families(processes)

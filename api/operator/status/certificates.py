@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+lazy from cryptography import x509
+
 from api.operator.status.report import Certificate, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
@@ -58,9 +60,6 @@ def load_certificates(config: Config) -> list[Certificate]:
 def _load_certificate(name: str, file: Path, *renewal: str) -> Iterator[Certificate]:
     try:
         pem = file.read_bytes()
-        # Imported late: it uses megabytes of memory, and a single machine needs no certificates.
-        from cryptography import x509
-
         yield Certificate(name, file, x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp(), renewal)
     except OSError, ValueError:
         return  # the file is not on this host, or is being replaced

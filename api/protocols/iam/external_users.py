@@ -11,6 +11,7 @@ from api.protocols.iam.ldap.users import LdapUsers
 from cluster.config import Config
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
+lazy from api.protocols.iam.external.web import add_oidc_user_permissions
 
 
 class ExternalUsers:
@@ -36,10 +37,6 @@ class ExternalUsers:
             kind, unique = "ldap", user.name
             await self.ldap.add_permissions(permissions, user, session.issued_s if session else 0)
         else:
-            from api.protocols.iam.external.web import (
-                add_oidc_user_permissions,  # imported lazily: most clusters do not use OIDC
-            )
-
             kind, unique = "oidc", iam_name_for_external_identity(user)
             await add_oidc_user_permissions(permissions, user, self._issuers)
         if not permissions.policies:

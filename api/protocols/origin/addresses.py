@@ -7,6 +7,9 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.serialization import Encoding
+
 from api.protocols.origin.token import EdgeToken
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
@@ -98,17 +101,12 @@ def certificate_for_edge_to_trust(chain: Path | None) -> str:
     The result is the last certificate of the chain, because it is the closest to the CA and stays valid after a
     renewal.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     if chain is None:
         return ""
     return x509.load_pem_x509_certificates(chain.read_bytes())[-1].public_bytes(Encoding.PEM).decode()
 
 
 def _certificate_host_names(chain: Path) -> list[str]:
-    from cryptography import x509
-
     certificate = x509.load_pem_x509_certificates(chain.read_bytes())[0]
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

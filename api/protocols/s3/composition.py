@@ -54,6 +54,7 @@ from api.protocols.s3.protocol.request import Handler, S3Request
 from api.runtime.http.messages import Response
 from cluster.config import Config
 from cluster.limits import Limits
+lazy from api.protocols.s3.minio.snowball import put_archive
 
 _HOST_ID_CONTEXT = "trilith 2026 s3 host id v1"
 
@@ -158,8 +159,6 @@ def _build_minio_extensions(
     deletes = ForcedDeleteHandlers(operations, authorizer)
 
     async def put(request: S3Request, ordinary: Handler) -> Response:
-        from api.protocols.s3.minio.snowball import put_archive
-
         return await put_archive(objects, request, ordinary)
 
     return {"PutObject": put, "DeleteObject": deletes.delete_object, "DeleteBucket": deletes.delete_bucket}

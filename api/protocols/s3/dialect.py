@@ -57,6 +57,7 @@ from cluster.errors import Refused, TrilithError
 from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import VersionSelector
+lazy from api.protocols.s3.objects.batches import put_batch
 
 _VARY_ORIGIN = (("vary", "Origin"),)
 """The Vary header for responses to requests without an Origin.
@@ -246,8 +247,6 @@ class S3Dialect:
         if ORIGINAL in request.headers or QUIET in request.headers:
             await self._components.originals.authorize_and_record_headers(admitted)
         if BATCH in request.headers:
-            from api.protocols.s3.objects.batches import put_batch
-
             return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
         try:
             response = await handler(admitted)

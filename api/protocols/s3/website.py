@@ -9,6 +9,7 @@ from copy import replace
 from functools import lru_cache
 from http import HTTPStatus
 from urllib.parse import quote, unquote_to_bytes
+lazy import html
 
 from api.core.access.call import Call
 from api.core.access.principal import ANONYMOUS
@@ -19,10 +20,7 @@ from api.protocols.s3.formats.headers import REDIRECT
 from api.protocols.s3.protocol.address import client_url_scheme, host_name
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Headers, Request, Response
-from cluster import import_lazily
 from cluster.errors import Refused, TrilithError
-
-html = import_lazily("html")
 
 _CONDITION_AND_RANGE_HEADERS = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _VALIDATORS = frozenset({"etag", "last-modified", "accept-ranges", "cache-control", "expires"})

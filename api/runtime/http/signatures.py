@@ -15,13 +15,12 @@ import hmac
 import os
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Literal, NamedTuple, cast
+from typing import Literal, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers import Cipher, modes
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 SCHEME = "Trilith"
 CHALLENGE = f'{SCHEME} realm="trilith"'
@@ -90,8 +89,6 @@ class RequestKey:
 
     def cipher(self, iv: bytes = bytes(_IV_BYTES)) -> Cipher[modes.GCM]:
         """Return the AES-GCM cipher for this request. The default `iv` is reserved for the request body."""
-        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # slow to import
-
         return Cipher(algorithms.AES(self._key), modes.GCM(iv))
 
     def encrypt(self, plain: bytes) -> bytes:
@@ -125,8 +122,6 @@ class StreamDecryptor:
     def finish(self) -> bytes:
         """Verify the authentication tag and return the remaining plaintext. Raises ValueError if any byte was
         modified."""
-        from cryptography.exceptions import InvalidTag
-
         last = self._decryptor.update(self._held[:-TAG_BYTES])
         try:
             return last + self._decryptor.finalize_with_tag(self._held[-TAG_BYTES:])

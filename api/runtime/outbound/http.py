@@ -12,20 +12,15 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING
 from urllib.parse import unquote_to_bytes
+lazy from urllib.request import getproxies, proxy_bypass
 
 import trio
+lazy import httpx2
 
-from cluster import import_lazily
 from cluster.limits import KIB
 from cluster.outside_proxy import proxy_url
 from cluster.outside_tls import outbound_tls_context
-
-if TYPE_CHECKING:
-    import httpx2
-else:
-    httpx2 = import_lazily("httpx2")
 
 CALL_S_MAX = 120.0
 """The timeout for an entire request, even if the server keeps making progress. It allows for the largest audit batch at
@@ -126,8 +121,6 @@ def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: 
 
 
 def _environment_proxy(server: httpx2.URL) -> httpx2.Proxy | None:
-    from urllib.request import getproxies, proxy_bypass  # slow to import
-
     scheme, _, address = getproxies().get(server.scheme, "").rpartition("://")
     if not address or proxy_bypass(server.netloc.decode()):
         return None

@@ -4,6 +4,8 @@ import os
 import ssl
 from pathlib import Path
 
+lazy from cryptography import x509
+
 from api.runtime.server.connection_limits import tls_context
 from cluster.errors import Refused
 from cluster.log import get_logger
@@ -89,8 +91,6 @@ class _Pair:
 
 
 def _read_dns_names(file: str) -> list[str]:
-    from cryptography import x509  # imported late to save memory in every API process
-
     try:
         extensions = x509.load_pem_x509_certificate(Path(file).read_bytes()).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -8,7 +8,6 @@ slot (`api.runtime.admission.request_slots`) before its body is read or its down
 
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 import msgspec
 import trio
@@ -40,9 +39,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import BACKGROUND_CALLER, current_caller
 from cluster.limits import SLOW_UPLOAD_BYTES_PER_S, Limits
 from cluster.log import get_logger
-
-if TYPE_CHECKING:
-    from cluster.tracing.exporter import SpanExporter
+lazy from cluster.tracing.exporter import SpanExporter
 
 RATE_WINDOW_S = 60.0
 """The time window over which the minimum transfer rate of a request body is measured."""

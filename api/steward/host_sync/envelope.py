@@ -9,30 +9,19 @@ and the copies in the log and in backups can be decrypted only with a host's own
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
+lazy from cryptography import exceptions
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import x25519
+lazy from cryptography.hazmat.primitives.ciphers import aead
+lazy from cryptography.hazmat.primitives.kdf import hkdf
 
-from cluster import import_lazily
 from cluster.disk import write_file
 from cluster.errors import Corrupt, Refused
 from cluster.limits import SHARED_BYTES_MAX
 from cluster.node_keys.registry import public_bytes
 from metaraft.protocol.node_keys import SharedFiles
-
-if TYPE_CHECKING:
-    from cryptography import exceptions
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import x25519
-    from cryptography.hazmat.primitives.ciphers import aead
-    from cryptography.hazmat.primitives.kdf import hkdf
-else:  # import lazily, because a single-machine cluster shares no files
-    exceptions = import_lazily("cryptography.exceptions")
-    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
-    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
-    x25519 = import_lazily("cryptography.hazmat.primitives.asymmetric.x25519")
-    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
-    hkdf = import_lazily("cryptography.hazmat.primitives.kdf.hkdf")
 
 KEY_FILE = "recipient.secret"
 

@@ -7,7 +7,6 @@ target has responded to all its requests, so that requests cannot arrive out of 
 
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -18,7 +17,6 @@ from api.core.operations.replication.states import read_replication_progress
 from api.runtime.workers.throttle import SharedBandwidthLimiter, throttled
 from api.runtime.workers.worker import Worker, record_error, record_worker_loop_iteration
 from api.steward.replication.source import SourceCluster
-from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.idle import record_activity, sleep_while_idle
@@ -31,13 +29,8 @@ from metaraft.protocol.commands.replication import AdvanceLink
 from metaraft.protocol.replication import Link
 from metaraft.protocol.slices import Share
 from metaraft.protocol.targets import Target
-
-if TYPE_CHECKING:
-    from api.steward.replication import link as senders
-    from api.steward.replication import target as remotes
-else:  # imported lazily: the S3 client needs megabytes, and most clusters do not replicate
-    senders = import_lazily("api.steward.replication.link")
-    remotes = import_lazily("api.steward.replication.target")
+lazy from api.steward.replication import link as senders
+lazy from api.steward.replication import target as remotes
 
 POLL_S = 0.25
 """How often the steward polls the replication links. It bounds the delay of a new version in an idle link."""

@@ -20,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from chaos.sim.machine import files, sockets, threads
+lazy from cluster.disk import is_same_file
 
 CPU_S_MAX, REAL_S_MAX = 300, 7200
 """The limits on the CPU time and the real time of one seed. A seed that takes longer is in an endless loop, or in a
@@ -95,8 +96,6 @@ def _seed_directory(seed: int, lock_flags: int = 0) -> Iterator[Path]:
     A seed always uses the same path, because paths end up in messages, files and hashes. A second run of the same seed
     waits for the lock.
     """
-    from cluster.disk import is_same_file
-
     folder = Path(f"/dev/shm/trilith-seed-{seed}")  # noqa: S108 - the directory's owner is checked below
     while True:
         folder.mkdir(mode=0o700, exist_ok=True)

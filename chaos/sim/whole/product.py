@@ -20,10 +20,34 @@ from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import msgspec
+lazy from cryptography.hazmat.primitives.asymmetric import ec, x25519
+lazy from structlog import _config, processors
+lazy from werkzeug.routing import Rule
 
 from chaos.sim.machine import files
 from chaos.sim.machine.programs import call_in_process
 from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, replace_attributes, wall_time
+lazy from api.cli import times
+lazy from api.cli.main import main
+lazy from api.cli.users import cluster_key
+lazy from api.client import failover
+lazy from api.host.backup import destination
+lazy from api.migration.minio import run_server
+lazy from api.runtime.server import kept_ports
+lazy from api.steward.host_sync import restarts
+lazy from chunkd.protocol import host_ceiling
+lazy from chunkd.protocol.cached_files import folder_for_cached_reads
+lazy from chunkd.store import store
+lazy from cluster import disk, identity, idle, installed, process, waits, wall_clock, work_folder
+lazy from cluster.errors import Unavailable
+lazy from cluster.local import forks, public
+lazy from cluster.node_keys import peer_check
+lazy from cluster.rpc.shared_memory import SharedMemory
+lazy from metaraft.rebuild import isolation
+lazy from metaraft.rows import cold_pages, lock_table
+lazy from metaraft.rows.tree import Tree
+lazy from metaraft.server import member
+lazy from metaraft.storage import applier
 
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
@@ -65,10 +89,6 @@ def install() -> None:
 def use_hard_drives() -> None:
     """Make members and chunk daemons write as they do on hard drives: with rare checkpoints, and larger packed
     chunks."""
-    from chunkd.store import store
-    from cluster import waits
-    from metaraft.server import member
-
     for module in (store, member):
         replace_attributes(module, is_on_spinning_drive=lambda _: True)
     replace_attributes(waits, FAST_SYNC_S_MAX=0)
@@ -88,11 +108,6 @@ def _product_modules() -> Iterator[ModuleType]:
 def _replace_system_calls() -> None:
     """Replace the system calls that the product makes through the C library, or on resources that all simulated hosts
     would share."""
-    from chunkd.protocol.cached_files import folder_for_cached_reads
-    from cluster import disk, installed, process, wall_clock, work_folder
-    from cluster.rpc.shared_memory import SharedMemory
-    from metaraft.rows import cold_pages, lock_table
-
     replace_in_all_modules(disk.allocate, files.allocate)
     replace_attributes(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), set_direct_io=do_nothing)
     replace_attributes(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
@@ -117,8 +132,6 @@ def _replace_system_calls() -> None:
 def _lower_large_transaction_threshold() -> None:
     """Lower the size from which a metadata transaction counts as large, because a seed has too few clients to reach the
     default."""
-    from metaraft.storage import applier
-
     replace_attributes(applier, LARGE_TRANSACTION_BYTES_MIN=512)
 
 
@@ -127,8 +140,6 @@ def _follow_moved_database_maps() -> None:
 
     Simulated processes share the map, and it moves when a new writer opens the database.
     """
-    from metaraft.rows.tree import Tree
-
     begin = Tree.begin
 
     def begin_in_current_map(tree: Tree) -> object:
@@ -140,13 +151,6 @@ def _follow_moved_database_maps() -> None:
 
 
 def _replace_process_forking() -> None:
-    from api.cli.main import main
-    from api.migration.minio import run_server
-    from api.runtime.server import kept_ports
-    from cluster.errors import Unavailable
-    from cluster.local import forks
-    from metaraft.rebuild import isolation
-
     def in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
         try:
             return call_in_process("fork", WORLD.process.host, function, timeout_s or math.inf)
@@ -163,14 +167,6 @@ def _replace_process_forking() -> None:
 def _make_globals_process_local() -> None:
     """Give each simulated process its own copy of the product's module variables that a real process would not
     share."""
-    from structlog import _config
-
-    from api.client import failover
-    from api.steward.host_sync import restarts
-    from chunkd.protocol import host_ceiling
-    from cluster import idle
-    from cluster.node_keys import peer_check
-
     WORLD.make_process_local(idle, "_process", idle._IdleState)
     WORLD.make_process_local(restarts, "_STARTED", lambda: (wall_time(), time.monotonic()))
     WORLD.make_process_local(failover, "_failed_at", dict)
@@ -196,15 +192,6 @@ def _make_keys_and_dates_deterministic() -> None:
 
     The keys of TLS sessions stay random, because nothing depends on them.
     """
-    from cryptography.hazmat.primitives.asymmetric import ec, x25519
-    from structlog import processors
-
-    from api.cli import times
-    from api.cli.users import cluster_key
-    from api.host.backup import destination
-    from cluster import identity
-    from cluster.local import public
-
     replace_attributes(
         ec, generate_private_key=lambda curve: ec.derive_private_key(1 + WORLD.random.getrandbits(250), curve)
     )
@@ -222,8 +209,6 @@ def _make_keys_and_dates_deterministic() -> None:
 def _cache_pure_functions() -> None:
     """Cache the pure library functions that take much of the time of each process start and of each check of its
     files."""
-    from werkzeug.routing import Rule
-
     compile_builder = Rule._compile_builder
 
     def build_url(rule: Rule, how: bool, *given: Any, **named: Any) -> Any:

@@ -77,6 +77,7 @@ from chaos.sim.whole.standby import StandbySite
 from chaos.sim.whole.transcript import Transcript
 from chaos.sim.whole.year import DAY_S, Year
 from cluster.process import raise_open_files_limit
+lazy from chaos.sim.mutants import search
 
 INTERVAL_S = 0.3
 """The time between two operations of a client."""
@@ -151,8 +152,6 @@ def run_seed_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
 def _plant_mutant(mutant: str) -> AbstractContextManager[None]:
     if not mutant:
         return nullcontext()
-    from chaos.sim.mutants import search
-
     return search.mutants_by_name([mutant])[0].patched_into_product()
 
 

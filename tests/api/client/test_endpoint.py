@@ -229,7 +229,7 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     with pytest.raises(Refused, match=f"add --dir {one} or --dir {two}"):
         access.find_connection_settings(None, None)
     with monkeypatch.context() as patch:
-        patch.setattr("cluster.process.read_pid", lambda file: 1 if two in file.parents else None)
+        patch.setattr("api.client.endpoint.read_pid", lambda file: 1 if two in file.parents else None)
         assert access.find_connection_settings(None, None).directory == two  # only this one is running
     (one / FILE_NAME).unlink()
     assert access.find_connection_settings(None, None).directory == two

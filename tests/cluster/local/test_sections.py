@@ -117,7 +117,7 @@ def test_a_file_that_cannot_be_changed_safely_stays_as_it_is(file: Path, monkeyp
     with pytest.raises(Refused, match="used more than once: chunk-1"):
         add_chunkd_section(str(file.parent), NODES[1])
     monkeypatch.setattr(
-        "cluster.local.toml_text.edit_toml_text", lambda text, _: f"copies = 1\n{text}".replace("copies = 3", "")
+        "cluster.local.sections.edit_toml_text", lambda text, _: f"copies = 1\n{text}".replace("copies = 3", "")
     )
     with pytest.raises(Refused, match="cannot be changed automatically"):
         add_chunkd_section(str(file.parent), NODES[2])

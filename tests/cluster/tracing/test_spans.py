@@ -1,6 +1,7 @@
 """Spans of a service's requests, and what the environment selects."""
 
 import os
+import runpy
 import sys
 from dataclasses import replace
 
@@ -127,7 +128,8 @@ def test_a_process_runs_without_traces(
         monkeypatch.setenv(name, value)
     monkeypatch.delitem(sys.modules, "cluster.tracing.exporter", raising=False)
     monkeypatch.setitem(sys.modules, "opentelemetry.context", None)
-    assert open_exporter("api", "api-1") is None
+    fresh = runpy.run_path(open_exporter.__code__.co_filename)  # its lazy import of the exporter has not run yet
+    assert fresh["open_exporter"]("api", "api-1") is None
     captured = capsys.readouterr()
     assert reason in captured.err + captured.out if reason else "not_traced" not in captured.err + captured.out
     service = RecordingService().service

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING
 
 from cluster.limits import Limits
 from metaraft.raft.core import RaftCore, Ready
@@ -11,9 +10,7 @@ from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, decode_me
 from metaraft.raft.messages import Message
 from tests.metaraft.raft.library_cluster import newly_committed
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
-
-if TYPE_CHECKING:
-    from tests.metaraft.raft.simulated_cluster import SimulatedCluster
+lazy from tests.metaraft.raft.simulated_cluster import SimulatedCluster
 
 LIMITS = Limits(append_bytes_max=256)
 

@@ -9,6 +9,8 @@ import pickle
 import sys
 from typing import Any
 
+lazy from metaraft.__main__ import main as member
+
 UNPICKLED = 99
 """Exit code of a process that tried to unpickle."""
 
@@ -33,8 +35,6 @@ def main() -> int:
             os._exit(UNPICKLED)
 
     sys.addaudithook(watch)
-    from metaraft.__main__ import main as member
-
     return member()
 
 

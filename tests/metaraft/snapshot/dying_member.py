@@ -9,6 +9,8 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+lazy from metaraft.__main__ import main as member
+
 DIED = 86
 """Exit code of such a crash."""
 
@@ -26,8 +28,6 @@ def main() -> int:
     for part in inner:
         owner = getattr(owner, part)
     setattr(owner, attribute, dying(when, getattr(owner, attribute)))
-    from metaraft.__main__ import main as member
-
     return member()
 
 

@@ -33,6 +33,7 @@ from api.core.access.policies.principals import (
 from api.core.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import DIALECT
+lazy from api.core.access.policies import minio, minio_buckets
 
 _ELEMENTS = ("Version", "Id", "Statement")
 _VERSIONS = ("2012-10-17", "2008-10-17")
@@ -165,9 +166,6 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
 
 
 def _compile_minio_policy(text: str, policy: JsonObject, values: Sequence[object], reader: StatementReader) -> Policy:
-    # Imported lazily, because most clusters have no MinIO policy.
-    from api.core.access.policies import minio, minio_buckets
-
     if policy[DIALECT] != "MinIO" or reader.kind == "trust":
         raise PolicyFault(
             f"{DIALECT}: this element is only allowed in identity and bucket policies, and its value must be MinIO"

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import msgspec
+lazy import yaml  # type: ignore[import-untyped, unused-ignore]
 
 from api.client.terminal import print_message
 from cluster.errors import Refused
@@ -55,8 +56,6 @@ class ServerFile(msgspec.Struct, rename="kebab"):
 def read_server_file(file: Path) -> ServerFile:
     """Read the YAML file of `--config`. Raises Refused (BadConfig) if the file is invalid. The message never quotes the
     file, because it contains a password."""
-    import yaml  # type: ignore[import-untyped, unused-ignore] # imported late to save memory
-
     try:
         # YAML's BaseLoader is safe, because it creates only strings.
         found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506

@@ -17,6 +17,8 @@ from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import read_credentials
 from cluster.local.endpoints import Endpoints
+lazy from api.client.listings import list_buckets
+lazy from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 
 
 def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
@@ -89,9 +91,6 @@ def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -
 
 def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:
     """Enable default encryption on the existing buckets too, as MINIO_KMS_AUTO_ENCRYPTION does in MinIO."""
-    from api.client.listings import list_buckets  # imported late: most servers never need it
-    from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
-
     with Client(local_root_connection_settings(config, endpoints.object)) as client:
         for name in [bucket.name for bucket in list_buckets(client) if not bucket.encrypted]:
             with suppress_refused("NoSuchBucket"):

@@ -10,16 +10,10 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+lazy import zipfile
 
 from api.runtime.http.messages import Buffer
-from cluster import import_lazily
 from cluster.errors import TrilithError
-
-if TYPE_CHECKING:
-    import zipfile
-else:  # imported lazily, because many clusters never send a zip file
-    zipfile = import_lazily("zipfile")
 
 _END_RECORD_SEARCH_BYTES = 2**16 + 22
 """How far back from the end of a file zip readers search for the end-of-central-directory record."""

@@ -11,6 +11,7 @@ import msgspec
 
 from api.operator.declarations.schema import SECRET_FIELDS, Declaration
 from cluster.disk import write_file
+lazy from cluster.local.sudo import needs_root_to_write, write_file_as_root
 
 _FILE_HEADER = "# `trilith apply FILE` gives a cluster these buckets, users and targets.\n"
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
@@ -46,11 +47,6 @@ def format_inline_toml(value: Any) -> str:
 
 def write_secret_files(folder: Path, declaration: Declaration) -> Declaration:
     """Write each secret to a private file in `folder`, and return a declaration that references these files."""
-    from cluster.local.sudo import (  # imported here because the module works only on Linux
-        needs_root_to_write,
-        write_file_as_root,
-    )
-
     if not (is_for_root := needs_root_to_write(folder)):
         folder.mkdir(mode=0o700, exist_ok=True)
     values = msgspec.to_builtins(declaration)

@@ -12,7 +12,6 @@ import re
 from collections.abc import Mapping
 from copy import replace
 from functools import cached_property
-from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
 import msgspec
@@ -36,9 +35,19 @@ from api.protocols.s3.protocol.errors import STATUS, s3_error_code
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError, suppress_refused
-
-if TYPE_CHECKING:
-    from api.operator.minio.admin.scrapes import ScrapeHandler
+lazy from api.operator.minio.admin import (
+    access_keys,
+    config,
+    groups,
+    kms,
+    ldap,
+    policies,
+    providers,
+    service,
+    storage,
+    users,
+)
+lazy from api.operator.minio.admin.scrapes import ScrapeHandler
 
 _PATH_PREFIXES = (b"/minio/admin/", b"/minio/kms/")
 _CALL_PATH_PATTERN = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
@@ -135,25 +144,10 @@ class AdminDialect:
 
     @cached_property
     def _metrics_scrape_handler(self) -> ScrapeHandler:
-        from api.operator.minio.admin.scrapes import ScrapeHandler
-
         return ScrapeHandler(self._parts, self.read_metrics)
 
     @cached_property
     def _routes(self) -> Routes:
-        from api.operator.minio.admin import (
-            access_keys,
-            config,
-            groups,
-            kms,
-            ldap,
-            policies,
-            providers,
-            service,
-            storage,
-            users,
-        )
-
         return (
             access_keys.ROUTES
             | config.ROUTES

@@ -8,19 +8,17 @@ by the tag of an empty piece with the number 0.
 import hashlib
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import trio
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+lazy from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.memory import memory_budget
 from cluster.process import release_freed_memory
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-
-    from api.core.data.buffers import BufferPool
+lazy from api.core.data.buffers import BufferPool
 
 WAITING_MAX = 32
 """The maximum number of requests that wait for a key derivation. Only one derivation runs at a time, because it needs
@@ -83,8 +81,6 @@ def encrypt(secret: str, plain: bytes) -> bytes:
 
 def decrypt(secret: str, body: bytes) -> bytes:
     """Decrypt a body. Raises Refused (InvalidArgument) if it is malformed or was not encrypted with this secret."""
-    from cryptography.exceptions import InvalidTag
-
     error = Refused("InvalidArgument", "the body is not encrypted with the secret key that signed the request")
     if len(body) < _HEAD_BYTES + _TAG_BYTES or body[_SALT_BYTES] > _PBKDF2_AES:
         raise error
@@ -95,9 +91,6 @@ def decrypt(secret: str, body: bytes) -> bytes:
 
 
 def _encrypt_or_decrypt_body(secret: str, head: bytes, data: bytes, *, encrypts: bool) -> bytes:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # lazy: the import needs 1.4 MiB
-    from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
-
     salt, algorithms, nonce = head[:_SALT_BYTES], head[_SALT_BYTES], head[-_NONCE_BYTES:]
     if algorithms == _PBKDF2_AES:
         key = hashlib.pbkdf2_hmac("sha256", secret.encode(), salt, 8192)

@@ -207,7 +207,7 @@ class Directory:
     def _connect_and_bind(self, url: str, dn: str, password: str) -> Iterator[Any]:
         """Yield a connection that is bound as `dn`, or None if the server refuses the password."""
         try:
-            import bonsai
+            import bonsai  # noqa: PLC0415 - an optional library
         except ImportError:
             raise directory_unavailable_error(
                 "the LDAP library is not installed on this host: install trilith[ldap]"

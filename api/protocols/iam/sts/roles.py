@@ -38,6 +38,7 @@ from api.protocols.s3.protocol.xml import element, group, optional_element
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
 from metaraft.protocol.iam.queries import GetEntity
+lazy from api.protocols.iam.sts.by_policies import assume_without_role
 
 CHAINED_SESSION_S_MAX = 3600
 """The maximum session duration for a role that is assumed by another role (STS: AssumeRole)."""
@@ -112,8 +113,6 @@ class RoleHandlers:
         return await _create_role_session(request, role, name, identity.attributes, provider, kept) + described
 
     async def _assume_without_role(self, request: IamRequest) -> str:
-        from api.protocols.iam.sts.by_policies import assume_without_role  # imported lazily, because the import is slow
-
         return await assume_without_role(request, self.issuers, like_minio=self.like_minio)
 
     async def _authorize_assume_role(

@@ -10,7 +10,6 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 import trio
@@ -23,9 +22,14 @@ from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outbound_tls_context
 from cluster.text import decode_base64url, decode_json
-
-if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import TokenIdentity
+lazy from api.protocols.iam.sts.tokens import (
+    TokenIdentity,
+    UnknownKeyError,
+    check_jwk_set,
+    claims_for_policy_conditions,
+    invalid_token_error,
+    verify_token,
+)
 
 TOKEN_CHARACTERS_MAX = 100_000
 """The maximum length of a web identity token.
@@ -123,8 +127,6 @@ async def fetch_user_info(
 
     Raises OSError if the request fails, and ValueError if the response is not acceptable.
     """
-    from api.protocols.iam.sts.tokens import claims_for_policy_conditions  # imported lazily, because the import is slow
-
     if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
         return ()
     url = require_secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
@@ -195,9 +197,6 @@ class WebIdentityVerifier:
         if (config := config or self._for_roles.get(named)) is None:
             message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
             raise Refused("InvalidIdentityToken", message)
-        # Imported lazily, because importing the token library is slow.
-        from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token_error, verify_token
-
         issuer = self._issuers[config]
         for max_age_s in (KEY_CACHE_S, KEY_REFETCH_INTERVAL_S):
             keys = await self._get_issuer_keys(issuer, max_age_s)
@@ -214,8 +213,6 @@ class WebIdentityVerifier:
 
         Older keys are returned if another request is fetching the keys, or if the fetch fails.
         """
-        from api.protocols.iam.sts.tokens import check_jwk_set
-
         if issuer.keys is not None and issuer.lock.locked() and max_age_s == KEY_CACHE_S:
             # A slow issuer delays only the request that fetches its keys, and tokens signed with unknown keys.
             return issuer.keys

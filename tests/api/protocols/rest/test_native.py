@@ -3,6 +3,7 @@
 import base64
 import hashlib
 from email.utils import formatdate
+from urllib.parse import quote
 
 import pytest
 from blake3 import blake3
@@ -44,8 +45,6 @@ async def test_an_object_is_returned_with_all_its_metadata() -> None:
 async def test_keys_may_have_any_characters() -> None:
     keys = ["a", "a/", "a//b", "../x", "./.", "/", "%", "a b", "😀", "%41", "a+b", "\\", "?x=1#y", "objects", "é", "\n"]
     async with running_cluster() as cluster:
-        from urllib.parse import quote
-
         for key in keys:
             await cluster.put("/objects/" + quote(key, safe=""), key.encode())
         for key in keys:
