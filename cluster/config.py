@@ -476,7 +476,9 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
     """Parse the content of a TOML file. Raises Refused (BadConfig) if the content is not valid TOML."""
     try:
         return tomllib.loads(decode_text(content))
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except UnicodeDecodeError as error:
+        raise Refused("BadConfig", f"{file} is not TOML: its encoding is not supported; save it as UTF-8") from error
+    except tomllib.TOMLDecodeError as error:
         raise Refused("BadConfig", f"{file} is not TOML: {error}") from error
 
 

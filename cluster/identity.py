@@ -430,7 +430,7 @@ def read_token(path: Path) -> str:
     except OSError as error:
         raise Refused("BadToken", f"{path} cannot be read: {error.strerror}") from error
     except UnicodeDecodeError:
-        token = ""
+        raise Refused("BadToken", f"{path} has an encoding that is not supported; save it as UTF-8") from None
     if not _TOKEN.fullmatch(token):
         raise Refused("BadToken", f"{path} must have one line of at least {TOKEN_LENGTH_MIN} letters, digits, - and _")
     return token

@@ -32,7 +32,7 @@ def input_file_name(file: str | Path) -> str:
 
 
 def read_bytes(file: str | Path, bytes_max: int = BYTES_MAX) -> bytes:
-    """Read an input file as bytes, for a parser that detects the encoding itself."""
+    """Read an input file as bytes."""
     if file == "-":
         content = sys.stdin.buffer.read(bytes_max + 1)
     else:
@@ -48,9 +48,9 @@ def read_text(file: str | Path, bytes_max: int = BYTES_MAX) -> str:
     try:
         text = decode_text(read_bytes(file, bytes_max))
     except UnicodeDecodeError:
-        text = None
-    if text is None or "\0" in text:  # UTF-16 without a byte-order mark decodes as UTF-8 with NULs
-        raise UnusableFile(file, "the file is not text; save it as UTF-8")
+        raise UnusableFile(file, "the file's encoding is not supported; save it as UTF-8") from None
+    if "\0" in text:
+        raise UnusableFile(file, "the file is not text, or its encoding is not supported; save it as UTF-8")
     return text
 
 

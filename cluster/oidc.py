@@ -56,7 +56,7 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 def minio_role_name(client_id: str) -> str:
     """Return the pseudo role name with which MinIO clients request the `policies` of an OIDC client."""
     digest = hashlib.sha1(client_id.encode(), usedforsecurity=False).digest()
-    return base64.urlsafe_b64encode(digest).decode().rstrip("=")
+    return base64.urlsafe_b64encode(digest, padded=False).decode()
 
 
 def why_oidc_invalid(issuers: tuple[OidcConfig, ...]) -> str | None:

@@ -1,22 +1,20 @@
 """Text helpers: decoding of files and tokens, JSON errors and escaping, plurals, sizes and durations.
 
-Text files are decoded as editors save them: UTF-8, with or without a byte-order mark, or UTF-16 (Notepad, PowerShell).
 JSON errors state the line, instead of msgspec's byte offset. JSON for display has unprintable characters escaped. Sizes
 and durations are parsed and formatted with units.
 """
 
 import base64
-import codecs
 import json
 import re
 from collections import Counter
 lazy from fractions import Fraction
 
 import msgspec
+lazy import humanize
 
 from cluster.errors import UNDECODABLE
 
-_UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _AT_BYTE = re.compile(r" \(byte (\d+)\)")
 _BEYOND_ASCII = re.compile(r"[^\x00-~]")
 
@@ -33,35 +31,14 @@ class NotJson(ValueError):
 
 
 def decode_text(raw: bytes) -> str:
-    """Decode UTF-8 or UTF-16 text and remove its byte-order mark. Raises UnicodeDecodeError for other encodings."""
-    return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
+    """Decode Unicode text as editors and PowerShell save it, without its byte-order mark. Raises UnicodeDecodeError for
+    other encodings."""
+    return raw.decode(json.detect_encoding(raw))
 
 
 def decode_base64url(text: str) -> bytes:
     """Decode URL-safe Base64, with or without padding. Raises ValueError for a character that is not Base64."""
-    # The URL-safe functions of `base64` print a warning if a client's text contains `+` or `/`.
-    standard = text.rstrip("=").replace("-", "+").replace("_", "/")
-    return base64.b64decode(standard + "=" * (-len(standard) % 4), validate=True)
-
-
-def to_utf_8(document: bytes) -> bytes:
-    """Convert JSON or XML to UTF-8 without a byte-order mark. An unknown encoding is returned unchanged."""
-    try:
-        text = decode_text(document)
-    except UnicodeDecodeError:
-        return document
-    if text.lstrip().startswith("<?xml"):  # the declared encoding may be wrong after a shell saved it as UTF-16
-        text = text.partition("?>")[2]
-    return document if "\0" in text else text.encode()
-
-
-def encode_like_original(original: bytes, text: str) -> bytes:
-    """Encode text with the same encoding and byte-order mark as `original`, and with CRLF if `original` uses it."""
-    encoding = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(original[:2], "utf-8")
-    before = original.decode(encoding)
-    if before.count("\r\n") == before.count("\n"):
-        text = text.replace("\r\n", "\n").replace("\n", "\r\n")
-    return (f"\ufeff{text}" if before.startswith("\ufeff") else text).encode(encoding)
+    return base64.b64decode(text.rstrip("="), b"-_", padded=False, ignorechars=b"")
 
 
 def decode_json[T](raw: bytes, shape: type[T]) -> T:
@@ -71,7 +48,7 @@ def decode_json[T](raw: bytes, shape: type[T]) -> T:
     if an object repeats a field.
     """
     try:
-        text = raw if raw[:1] in (b"{", b"[") else decode_text(raw).encode()
+        text = decode_text(raw).encode()
     except UnicodeDecodeError as error:
         raise NotJson(f"it is neither UTF-8 nor UTF-16: {error.reason} at byte {error.start}") from None
     try:
@@ -119,20 +96,16 @@ def plural_with_commas(count: int, one: str, many: str = "") -> str:
 
 def human_bytes(count: int) -> str:
     """Format a number of bytes for people, such as `1.5 MiB`."""
-    size = float(count)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} TiB"
+    return re.sub("Bytes?", "B", humanize.naturalsize(count, binary=True))
 
 
-def human_seconds(seconds: float) -> str:
-    """Format a duration for people, such as `3 minutes`."""
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return plural(round(seconds), "second")
+def human_seconds(seconds: float, *, is_exact: bool = False) -> str:
+    """Format a duration for people, such as `3 minutes` or `1 hour and 30 minutes`.
+
+    Unless `is_exact`, the duration is rounded to the largest unit that it contains twice.
+    """
+    unit = next((unit for unit in ("days", "hours", "minutes") if seconds >= 2 * _SECONDS[unit[0]]), "seconds")
+    return humanize.precisedelta(round(seconds), "seconds" if is_exact else unit, ("months", "years"), "%.0f")
 
 
 def parse_size(text: str) -> int | None:

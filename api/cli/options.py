@@ -15,7 +15,7 @@ from api.client.names import Name, parse_name, parse_name_with_key, without_sche
 from api.client.ports import find_operator_port_settings
 from api.client.value_warnings import prefix_warning, size_unit_warning
 from cluster.config import FILE_NAME, Config, load
-from cluster.input_files import read_bytes, read_nonempty_file
+from cluster.input_files import read_nonempty_file, read_text
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
 lazy from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
@@ -246,6 +246,8 @@ def endpoint_option[F: Callable[..., Any]](port: str = "the object port or the o
 
 
 def read_json_or_xml_file(file: str, what: str) -> bytes:
-    """Read JSON or XML from a file, or from standard input (-). Raises Refused (EmptyFile) if it is empty, and OSError
-    if it cannot be read."""
-    return read_nonempty_file(read_bytes, file, what)
+    """Read JSON or XML from a file, or from standard input (-), and return it in UTF-8. Raises Refused (EmptyFile) if
+    it is empty, and OSError if it cannot be read."""
+    text = read_nonempty_file(read_text, file, what)
+    # An XML declaration names an encoding that the returned bytes may no longer have.
+    return (text.partition("?>")[2] if text.lstrip().startswith("<?xml") else text).encode()

@@ -26,7 +26,7 @@ from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
 from cluster.process import read_pid
-from cluster.text import decode_text, encode_like_original
+from cluster.text import decode_text
 from cluster.work_folder import RUN_NAME, UNSTORED_FILE
 lazy from cluster.local.toml_text import edit_toml_text
 
@@ -52,7 +52,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
             after = dump_raw_config(wanted).encode()
             # If the file was edited by hand, change its text in place to keep the comments and formatting.
             if before != dump_raw_config(current).encode() or parse_toml(after, file) != wanted:
-                after = encode_like_original(before, edit_toml_text(decode_text(before), wanted))
+                after = _with_line_endings_of(text := decode_text(before), edit_toml_text(text, wanted)).encode()
             if validate_config(parse_toml(after, file) | base, file) != config:
                 raise Refused(
                     "BadConfig", f"{file} uses TOML syntax that cannot be changed automatically; edit the file by hand"
@@ -140,3 +140,9 @@ def lock_file_for_change(lock: Path) -> Iterator[None]:
     finally:
         lock.unlink()
         os.close(held)
+
+
+def _with_line_endings_of(original: str, text: str) -> str:
+    """Return `text` with CRLF if all lines of `original` end with CRLF, and otherwise unchanged."""
+    uses_crlf = original.count("\r\n") == original.count("\n")
+    return text.replace("\r\n", "\n").replace("\n", "\r\n") if uses_crlf else text

@@ -20,6 +20,7 @@ import struct
 import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
+from compression import zstd
 from contextlib import ExitStack, suppress
 from itertools import batched, pairwise
 from operator import itemgetter
@@ -27,7 +28,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
-import zstandard
 
 from cluster.disk import free_bytes, sync_file
 from cluster.errors import Corrupt
@@ -215,7 +215,6 @@ class _SortedRuns:
         self._window_bytes = min(_WINDOW_BYTES_MAX, cacheable_database_bytes() // 2)
         self._waiting: list[tuple[bytes, int, int, int]] = []
         self._bounds = [0]  # run n lies between the offsets n and n + 1
-        self._decompress = zstandard.ZstdDecompressor().decompress
         self.is_full = False
         """Whether the added ranges fill a window, so that `write_run` is due."""
 
@@ -231,7 +230,8 @@ class _SortedRuns:
         waiting, self._waiting, self.is_full = self._waiting, [], False
         if not waiting:
             return
-        file, compress = self._file, zstandard.ZstdCompressor(1, write_checksum=True).compress
+        file, parameter = self._file, zstd.CompressionParameter
+        compressor = zstd.ZstdCompressor(options={parameter.compression_level: 1, parameter.checksum_flag: True})
         start, stop, synced = waiting[0][2], waiting[-1][2], file.tell()
         block: list[_Record] = []
         block_bytes = read_bytes = 0
@@ -240,7 +240,8 @@ class _SortedRuns:
             key, leaf, offset, size = waiting.pop()
             block.append((key, leaf, self._convert(os.pread(self._source, size, offset))))
             if (block_bytes := block_bytes + len(key) + size) >= _BLOCK_BYTES or not waiting:
-                file.write(_BLOCK_LENGTH.pack(len(packed := compress(_encode(block)))) + packed)
+                packed = compressor.compress(_encode(block), compressor.FLUSH_FRAME)
+                file.write(_BLOCK_LENGTH.pack(len(packed)) + packed)
                 block, block_bytes, read_bytes = [], 0, read_bytes + block_bytes
             # The syncs limit the data that a sync of the journal may have to wait for.
             if file.tell() >= synced + STEP_BYTES or not waiting:
@@ -269,8 +270,8 @@ class _SortedRuns:
                 _load_into_page_cache(file, loaded.start, loaded.stop)
             try:
                 (size,) = _BLOCK_LENGTH.unpack(os.pread(file, _BLOCK_LENGTH.size, offset))
-                block = self._decompress(os.pread(file, min(size, stop - offset), offset + _BLOCK_LENGTH.size))
-            except (struct.error, zstandard.ZstdError) as error:
+                block = zstd.decompress(os.pread(file, min(size, stop - offset), offset + _BLOCK_LENGTH.size))
+            except (struct.error, zstd.ZstdError) as error:
                 raise OSError(errno.EIO, f"a temporary file with sorted rows is damaged: {error}") from error
             offset += _BLOCK_LENGTH.size + size
             yield from (record for record in _decode_block(block) if flags[record[1]] & _REFERENCED)

@@ -25,9 +25,8 @@ def test_secrets_are_the_same_from_every_editor(tmp_path, encoding, form):
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        ("sésame".encode("cp1252"), "not text"),
-        ("sesame".encode("utf-16-le"), "not text"),
-        ("sesame".encode("utf-32"), "not text"),
+        ("sésame".encode("cp1252"), "encoding is not supported"),
+        (b"sesame\0", "not text"),
         (b"# the password\nsesame\n", "several lines"),
     ],
 )

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
-from cluster.text import decode_base64url, decode_json, decode_text, printable_json
+from cluster.text import decode_base64url, decode_json, decode_text, human_seconds, printable_json
 
 
 class Pair(msgspec.Struct):
@@ -41,6 +41,21 @@ def test_errors_name_the_line(raw: bytes, says: str) -> None:
         decode_json(raw, Pair)
 
 
+@pytest.mark.parametrize(
+    ("seconds", "rounded", "exact"),
+    [
+        (0.2, "0 seconds", "0 seconds"),
+        (1, "1 second", "1 second"),
+        (170, "3 minutes", "2 minutes and 50 seconds"),
+        (5400, "1 hour and 30 minutes", "1 hour and 30 minutes"),
+        (7199, "2 hours", "1 hour, 59 minutes and 59 seconds"),
+        (400 * 86_400 + 60, "400 days", "400 days and 1 minute"),
+    ],
+)
+def test_durations_are_printed_with_units(seconds: float, rounded: str, exact: str) -> None:
+    assert (human_seconds(seconds), human_seconds(seconds, is_exact=True)) == (rounded, exact)
+
+
 def test_json_has_no_character_that_controls_a_terminal() -> None:
     value = {"key": "a\x7f\x9b\x85\u2028\u202e\U000e0001 é😀\\"}
     shown = printable_json(msgspec.json.encode(value))
@@ -60,12 +75,12 @@ def after_a_pause(kind):
     return kind
 
 
-@pytest.mark.parametrize("text", ["-_8", "-_8=", "+/8="])
+@pytest.mark.parametrize("text", ["-_8", "-_8="])
 def test_base64url_needs_no_padding_and_prints_no_warning(text):
     assert decode_base64url(text) == b"\xfb\xff"
 
 
-@pytest.mark.parametrize("text", ["a", "ab!d", "ab=d", "äbcd"])
+@pytest.mark.parametrize("text", ["a", "ab!d", "ab=d", "+/8=", "äbcd"])
 def test_other_text_is_not_base64url(text):
     with pytest.raises(ValueError, match=r"(?i)base64|padding|ASCII"):
         decode_base64url(text)

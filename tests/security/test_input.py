@@ -114,7 +114,7 @@ async def test_s24_parameters_of_a_signature_may_have_any_value() -> None:
 # ---- S25
 
 UNPACKING = re.compile(
-    r"^\s*(from|import) (gzip|bz2|lzma|compression|zstandard|brotli|tarfile|zipfile)\b|\bzlib\.(?!crc32)|zlib import",
+    r"^\s*(lazy )?(from|import) (gzip|bz2|lzma|compression|brotli|tarfile|zipfile)\b|\bzlib\.(?!crc32)|zlib import",
     re.MULTILINE,
 )
 

@@ -11,10 +11,8 @@ from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.protocols.rest.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 from cluster.errors import Refused
-from cluster.text import human_bytes, plural
+from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.bucket_snapshots import LABEL_PATTERN
-
-_UNITS = (("day", 86_400), ("hour", 3600), ("minute", 60), ("second", 1))
 
 
 class _DurationOrNone(DurationType):
@@ -105,12 +103,10 @@ def describe_snapshot_setting_changes(changes: dict[str, Any]) -> list[str]:
 
 
 def _describe_schedule(schedule: Schedule) -> str:
-    return f"a snapshot every {_format_duration(schedule.every_s).removeprefix('1 ')}, keeping {schedule.keep}"
+    return (
+        f"a snapshot every {human_seconds(schedule.every_s, is_exact=True).removeprefix('1 ')}, keeping {schedule.keep}"
+    )
 
 
 def _describe_history(window_s: int) -> str:
-    return f"history {_format_duration(window_s) if window_s else 'off'}"
-
-
-def _format_duration(seconds: int) -> str:
-    return next(plural(seconds // length, unit) for unit, length in _UNITS if seconds % length == 0)
+    return f"history {human_seconds(window_s, is_exact=True) if window_s else 'off'}"

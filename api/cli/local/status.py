@@ -264,7 +264,7 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
             f"{kind}, of unknown age" if one.dated_ahead else "none since the restore" if facts.paused else "none yet"
         )
         last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
-        every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
+        every = f"; every {human_seconds(one.every_s).removeprefix('1 ')}" if one.every_s else ""
         # The backup's progress fraction covers only the object data, not the metadata.
         done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""
         running = "" if one.progress is None else f"; running{done}"
@@ -303,7 +303,7 @@ def _capacity_and_fault_tolerance_lines(facts: StatusFacts) -> Iterator[str]:
 def _storage_growth_lines(growth: GrowthFacts) -> Iterator[str]:
     rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none on the disks"
     full = f"; full in about {human_seconds(growth.full_in_s)}" if growth.full_in_s else ""
-    yield f"growth: {rate} in the last {human_seconds(growth.measured_s)}{full}"
+    yield f"growth: {rate} in the last {human_seconds(growth.measured_s).removeprefix('1 ')}{full}"
     yield from (
         f"  {escape_for_terminal(name)}: {human_bytes(size)} of objects a day" for name, size in growth.buckets.items()
     )

@@ -44,7 +44,8 @@ def set_backup_schedule(config: Config, destination: str, schedule: BackupSchedu
 
     begin = " after `trilith resume`" if run_with_admin(config, act, quiet=True) else ""
     kept = f"the newest {schedule.keep}" if schedule.keep else "all runs; --keep limits them"
-    print_message(f"the cluster repeats this backup every {human_seconds(schedule.every_s)}{begin}, and keeps {kept}")
+    every = human_seconds(schedule.every_s).removeprefix("1 ")
+    print_message(f"the cluster repeats this backup every {every}{begin}, and keeps {kept}")
 
 
 @click.command()

@@ -47,7 +47,7 @@ from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
-from cluster.text import human_bytes, to_utf_8
+from cluster.text import human_bytes
 from metaraft.protocol.commands.lifecycle import COLDNESS, Action
 from metaraft.protocol.level_limits import RAISED_LIMITS
 
@@ -348,7 +348,7 @@ def _rules_from_arguments(file: str | None, **options: Any) -> Configuration | R
 
 def parse_lifecycle_file(raw: bytes) -> Configuration:
     """Parse a lifecycle configuration in JSON or XML. Raises Refused if it is malformed."""
-    if (document := to_utf_8(raw).lstrip()).startswith(b"<"):
+    if (document := raw.lstrip()).startswith(b"<"):
         return parse_configuration(xml.parse(document, ROOT))
     return parse_json(raw)
 

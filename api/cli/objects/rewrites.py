@@ -13,7 +13,7 @@ from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.protocols.rest.schema import RewritePlan, Rewriting
-from cluster.text import human_bytes, plural
+from cluster.text import human_bytes, human_seconds, plural
 
 REMAINING_PLAINTEXT_NOTICE = """\
 note: the objects are encrypted in the background; `trilith bucket show` shows the progress. Even afterwards:
@@ -60,7 +60,7 @@ def _describe_rewrite_plan(plan: RewritePlan) -> Iterator[str]:
     if plan.written_bytes:
         rate = f"{human_bytes(plan.bytes_per_s)}/s (limits.repair_bytes_per_s)"
         yield (
-            f"time      at least {_format_duration(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"
+            f"time      at least {human_seconds(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"
         )
     disks = f"any {plan.survives_disks} disks" if plan.survives_disks > 1 else "any one disk"
     losses = f"the loss of {disks}{', or of any one zone' if plan.survives_zone else ''}"
@@ -80,10 +80,3 @@ def describe_rewrite_progress(found: dict[str, Any]) -> Iterator[str]:
         yield f"  waiting: {escape_for_terminal(progress.obstacle)}"
     if progress.failed:
         yield f"  {progress.failed} failed, such as {escape_for_terminal(progress.failure)}"
-
-
-def _format_duration(seconds: int) -> str:
-    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return plural(seconds // length, unit)
-    return plural(seconds, "second")

@@ -23,7 +23,7 @@ from api.client.names import Name
 from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.text import decode_json, plural, to_utf_8
+from cluster.text import decode_json, plural
 
 _version_option = version_option("Use this version of the object instead of the current one.")
 
@@ -140,7 +140,7 @@ _CORS_XML_ELEMENTS = {
 def set_cors(bucket: str, file: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Set the CORS rules of BUCKET from FILE (or - for standard input), which contains XML or the JSON of the AWS
     CLI."""
-    text = to_utf_8(read_json_or_xml_file(file, "CORS rules"))
+    text = read_json_or_xml_file(file, "CORS rules")
     document = text if text.lstrip().startswith(b"<") else _cors_json_to_xml(text, file)
     _send_setting_request(find_connection_settings(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(

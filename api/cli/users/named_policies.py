@@ -13,7 +13,7 @@ from api.client.progress import escape_for_terminal
 from api.protocols.iam.entities.aws_policies import overrides_built_in_policy
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
-from cluster.text import decode_text, plural
+from cluster.text import plural
 from metaraft.protocol.iam.model import POLICY_VERSIONS_MAX
 
 _BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:"
@@ -55,10 +55,7 @@ def add(name: str, file: str, force: bool, cluster: SelectedCluster, as_json: bo
     FILE (or standard input, -) is an IAM policy in JSON. Use `trilith policy attach` to attach the policy to users and
     groups.
     """
-    try:
-        document = decode_text(read_json_or_xml_file(file, "policy"))
-    except ValueError as error:
-        raise Refused("MalformedPolicy", f"{file} is not text: {error}") from None
+    document = read_json_or_xml_file(file, "policy").decode()
     with IamClient(*cluster) as iam:
         try:
             iam.call("CreatePolicy", PolicyName=name, PolicyDocument=document)

@@ -8,14 +8,17 @@
 
 from collections import deque
 from collections.abc import Buffer
+lazy from compression import zstd
 
 import trio
-lazy import zstandard
 
 from cluster.errors import Corrupt
 from metaraft.protocol.compression import FRAME_BYTES, Frames
 
 _LEVEL = 1
+
+_DESCRIPTOR_OFFSET, _CHECKSUM_FLAG = 4, 0x04
+"""The byte and the bit of a frame's header which declare that the frame has a checksum (RFC 8878, 3.1.1.1.1)."""
 
 _SAVINGS_DIVISOR = 8
 """A chunk is stored compressed only if compression saves at least 1/N of its size, where N is this value."""
@@ -31,10 +34,11 @@ def may_be_compressible(content: memoryview) -> bool:
     The sample is dense enough to include a frame from any sequence of consecutive frames that is long enough to save
     the required amount.
     """
-    compressor = zstandard.ZstdCompressor(_LEVEL)
+    compressor = zstd.ZstdCompressor(_LEVEL)
     frames = _split_into_frames(content)
     return any(
-        len(compressor.compress(frame)) < len(frame) for frame in frames[:: max(1, len(frames) // _SAVINGS_DIVISOR)]
+        len(compressor.compress(frame, compressor.FLUSH_FRAME)) < len(frame)
+        for frame in frames[:: max(1, len(frames) // _SAVINGS_DIVISOR)]
     )
 
 
@@ -45,17 +49,18 @@ def compress(content: memoryview, into: memoryview) -> Frames | None:
     Returns None and writes nothing if compression would save too little. Raises Corrupt (BadFrame) if a frame does not
     decompress to its original content.
     """
-    compressor = zstandard.ZstdCompressor(_LEVEL, write_checksum=True)
+    parameter = zstd.CompressionParameter
+    compressor = zstd.ZstdCompressor(options={parameter.compression_level: _LEVEL, parameter.checksum_flag: True})
     plain, stored = _split_into_frames(content), list[bytes | memoryview]()
     for frame in plain:
-        packed = compressor.compress(frame)
+        packed = compressor.compress(frame, compressor.FLUSH_FRAME)
         stored.append(packed if len(packed) < len(frame) else frame)
     if _SAVINGS_DIVISOR * sum(map(len, stored)) > (_SAVINGS_DIVISOR - 1) * len(content):
         return None
-    decompressor, at = zstandard.ZstdDecompressor(), 0
+    at = 0
     for frame, kept in zip(plain, stored, strict=True):
         # `startswith` is used because `==` with a memoryview would compare item by item, which is slow.
-        if isinstance(kept, bytes) and not _decompress(decompressor, kept, len(frame)).startswith(frame):
+        if isinstance(kept, bytes) and not _decompress(kept, len(frame)).startswith(frame):
             raise _bad_frame_error("the frame does not decompress to its original content")
         into[at : at + len(kept)] = kept
         at += len(kept)
@@ -74,7 +79,6 @@ class FrameReader:
         self._frame_index = start // FRAME_BYTES  # the index of the frame that is being fed
         self._partial_frame = b""
         self._complete_frames: deque[bytes] = deque()
-        self._decompressor = zstandard.ZstdDecompressor()
         self.offset, self._end = frames.stored_byte_range(start, stop)
 
     def feed(self, stored: Buffer) -> None:
@@ -112,7 +116,7 @@ class FrameReader:
         """Decompress and return the content of the next frame. Raises Corrupt (BadFrame) if the frame is invalid."""
         number, skipped = divmod(self._at, FRAME_BYTES)
         stored, (_, size) = self._complete_frames.popleft(), self._frames.frame_lengths(number)
-        content = stored if len(stored) == size else _decompress(self._decompressor, stored, size)
+        content = stored if len(stored) == size else _decompress(stored, size)
         piece = memoryview(content)[skipped : skipped + self._stop - self._at]
         self._at += len(piece)
         return piece
@@ -122,15 +126,18 @@ def _split_into_frames(content: memoryview) -> list[memoryview]:
     return [content[at : at + FRAME_BYTES] for at in range(0, len(content), FRAME_BYTES)]
 
 
-def _decompress(decompressor: zstandard.ZstdDecompressor, stored: bytes, size: int) -> bytes:
+def _decompress(stored: bytes, size: int) -> bytes:
+    decompressor = zstd.ZstdDecompressor()
     try:
-        header = zstandard.get_frame_parameters(stored)
         # Check the frame's header before decompressing, because zstd allocates the size that the header claims.
-        if header.content_size != size or not header.has_checksum:
+        if zstd.get_frame_info(stored).decompressed_size != size or not stored[_DESCRIPTOR_OFFSET] & _CHECKSUM_FLAG:
             raise _bad_frame_error(f"the frame's header does not declare {size} bytes and a checksum")
-        return decompressor.decompress(stored, allow_extra_data=False)
-    except zstandard.ZstdError as error:
+        content = decompressor.decompress(stored, size)
+    except zstd.ZstdError as error:
         raise _bad_frame_error(str(error)) from error
+    if len(content) != size or not decompressor.eof or decompressor.unused_data:
+        raise _bad_frame_error("the frame does not end where its stored bytes end")
+    return content
 
 
 def _bad_frame_error(why: str) -> Corrupt:

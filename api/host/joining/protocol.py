@@ -156,7 +156,7 @@ type Response = JoinGrant | ClusterOrigin | Newcomer | Acknowledged | Failure
 def encode_token(token: JoinToken) -> str:
     """Encode a join token as text that contains no characters which a shell would interpret."""
     content = msgspec.msgpack.encode(token)
-    return TOKEN_PREFIX + base64.urlsafe_b64encode(content + _checksum(content)).decode().rstrip("=")
+    return TOKEN_PREFIX + base64.urlsafe_b64encode(content + _checksum(content), padded=False).decode()
 
 
 def decode_token(text: str) -> JoinToken:

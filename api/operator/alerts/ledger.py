@@ -48,7 +48,10 @@ Like `OPEN_MAX` and `ENDED_MAX`, it bounds the data that a process publishes wit
 """
 
 _DETAILS = re.compile(r"([:;,.] | \().*", re.DOTALL)
-_COUNTS = re.compile(r"(?<!\S)(at least |[\d,]+ \w+( daemons?| chunks?| buckets?)?|(is|are|has|have|it|them)(?!\S))")
+_COUNTS = re.compile(
+    r"(?<!\S)(at least |[\d,]+ \w+( daemons?| chunks?| buckets?| and \d+ (second|minute|hour)s?)?"
+    r"|(is|are|has|have|it|them)(?!\S))"
+)
 
 
 class SentAlert(msgspec.Struct, frozen=True, array_like=True):

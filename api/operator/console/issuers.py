@@ -145,7 +145,7 @@ class IssuerSignIn:
             scope=" ".join(dict.fromkeys(("openid", *scopes))),
             state=state,
             nonce=nonce,
-            code_challenge=base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("="),
+            code_challenge=base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest(), padded=False).decode(),
             code_challenge_method="S256",
         )
         sealed = base64.b64encode(self._sealer.seal(msgspec.json.encode(attempt).decode(), _SEAL_CONTEXT)).decode()

@@ -24,7 +24,8 @@ def report_growth(growth: GrowthTracker, facts: StatusFacts, report: SectionRepo
     facts.growth = found = growth.facts(_usable_free_bytes(facts))
     if found and found.full_in_s and found.full_in_s < WARNING_S:
         text = f"the drives will be full in about {human_seconds(found.full_in_s)} at the rate of the last"
-        report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
+        period = human_seconds(found.measured_s).removeprefix("1 ")
+        report.add("advice", f"{text} {period}", "disk", "add", "NEW_FOLDER")
     report.add_metrics(_GROWTH, [found] if found else [])
 
 

@@ -34,7 +34,7 @@ class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.name}:{self.secret}"
 
     def to_text(self, prefix: str = _PREFIX) -> str:
-        return prefix + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+        return prefix + base64.urlsafe_b64encode(msgspec.msgpack.encode(self), padded=False).decode()
 
     def __repr__(self) -> str:
         return f"EdgeToken(name={self.name!r}, origins={self.origins!r})"

@@ -34,7 +34,7 @@ class Cursors:
     def seal(self, scope: tuple[str, ...], marker: str) -> str:
         """Return an opaque, authenticated cursor for `marker`. `scope` has the parameters that identify the listing."""
         raw = _compute_cursor_mac(self._keys[0], scope, marker) + marker.encode()
-        return base64.urlsafe_b64encode(raw).decode().rstrip("=")
+        return base64.urlsafe_b64encode(raw, padded=False).decode()
 
     def open(self, scope: tuple[str, ...], cursor: str) -> str:
         """Verify a cursor, and return its marker. Raises Refused (InvalidCursor) if it was not created for this

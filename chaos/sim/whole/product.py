@@ -58,7 +58,9 @@ because no seed uses them."""
 _LIBRARIES = (
     "cryptography.x509",
     "tomlkit",
-    "zstandard",
+    "compression.zstd",
+    "humanize.filesize",
+    "humanize.time",
     "_strptime",
     "encodings.idna",
     "encodings.ascii",

@@ -191,7 +191,7 @@ def test_progress_is_shown_only_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -
         (1536, "1.5 KiB"),
         (1024**2, "1.0 MiB"),
         (5 * 1024**3, "5.0 GiB"),
-        (3 * 1024**5, "3072.0 TiB"),
+        (3 * 1024**5, "3.0 PiB"),
     ],
 )
 def test_sizes_are_printed_with_units(count: int, text: str) -> None:

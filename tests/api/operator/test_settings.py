@@ -65,7 +65,7 @@ async def test_a_refusal_names_its_change_and_nothing_is_stored():
         ("coded", "4+2", "4+2 needs 6 disks"),
         ("coded", "0+0", "can support"),
         ("s3.new_bucket_encryption", "missing", "there is no encryption key"),
-        ("timings.console_session_s", "12", "use a duration from 60 seconds"),
+        ("timings.console_session_s", "12", "use a duration from 1 minute"),
         ("timings.absent_after_s", "inf", "use a duration"),
         ("timings.absent_after_s", "nan", "use a duration"),
         ("timings.chunk_scrub_s", "soon", "a duration such as"),

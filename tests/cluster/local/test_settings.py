@@ -75,12 +75,12 @@ def test_a_setting_under_its_previous_name_is_changed_and_removed(tmp_path):
 @pytest.mark.parametrize(
     ("mark", "encoding"), [("", "utf-8"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be")]
 )
-def test_the_file_keeps_its_encoding_and_its_line_ends(tmp_path, newline, mark, encoding):
+def test_a_changed_file_is_utf_8_and_keeps_its_line_ends(tmp_path, newline, mark, encoding):
     text = f'{mark}{TOP}{MEMBER}[s3]\ndomains = [\n  # 6\n  "a",  # 7\n]\nsigv2 = false # å\u2028['
     (file := tmp_path / FILE_NAME).write_text(text, encoding, newline=newline)
     change_settings(load(file), {"s3.domains": ["a", "b"], "s3.region": "r", "audit.enabled": False}, write=True)
     wanted = text.replace("# 7", '# 7\n  "b",') + '\nregion = "r"\n\n[audit]\nenabled = false\n'
-    assert file.read_bytes() == wanted.replace("\n", newline).encode(encoding)
+    assert file.read_bytes() == wanted.removeprefix(mark).replace("\n", newline).encode()
 
 
 def test_only_processes_with_a_certificate_get_the_shared_one(tmp_path):

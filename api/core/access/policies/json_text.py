@@ -5,6 +5,7 @@ import json
 from typing import NoReturn
 
 from api.core.access.policies.faults import PolicyFault, format_json_value
+from cluster.text import decode_text
 
 TEXT_BYTES_MAX = 20 * 1024
 """The maximum size of a policy of any kind. It is S3's limit for bucket policies; the limits of IAM policies are
@@ -30,11 +31,10 @@ def decode_policy_text(data: bytes) -> str:
     """
     if len(data) > 4 * TEXT_BYTES_MAX:
         raise _policy_too_large_error(len(data))
-    encoding = json.detect_encoding(data)
     try:
-        text = data.decode(encoding).removeprefix("\ufeff").strip()
+        text = decode_text(data).strip()
     except UnicodeDecodeError as error:
-        raise PolicyFault(f"the policy is not valid {encoding} at byte {error.start}; save it in UTF-8") from None
+        raise PolicyFault(f"the policy is not valid {error.encoding} at byte {error.start}; save it in UTF-8") from None
     if (size := len(text.encode())) > TEXT_BYTES_MAX:
         raise _policy_too_large_error(size)
     return text

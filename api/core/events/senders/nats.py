@@ -63,7 +63,7 @@ def _auth_arguments(destination: Destination) -> dict[str, Any]:
             else {"token": destination.secret or None}
         )
     # The private key is the NATS credentials' seed without its type prefix and its checksum.
-    key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])
+    key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2], padded=False)[2:34])
     return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
 

@@ -4,7 +4,6 @@ A change is checked against the other rules of the bucket. If those rules change
 repeated.
 """
 
-from codecs import BOM_UTF8
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -42,6 +41,7 @@ from api.core.operations.permissions.access_modes import (
 )
 from api.core.operations.permissions.accounts import Accounts
 from cluster.errors import Refused, Unavailable
+from cluster.text import decode_text
 from metaraft.protocol.iam.model import (
     BUCKET_ACL,
     BUCKET_OWNERSHIP,
@@ -292,11 +292,7 @@ def _encode_stored_policy(policy: Policy | None) -> str | None:
 def _policy_document_to_store(document: bytes, policy: Policy) -> bytes:
     """Return the policy document as it was sent, but without a byte-order mark, which JSON parsers refuse.
 
-    Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.
+    The result is in UTF-8. It is `policy.text` if the document is padded beyond the size limit.
     """
-    document = document.removeprefix(BOM_UTF8)
-    try:
-        document.decode()
-    except UnicodeDecodeError:
-        return policy.text.encode()
-    return document if len(document) <= TEXT_BYTES_MAX and b"\0" not in document else policy.text.encode()
+    document = decode_text(document).encode()
+    return document if len(document) <= TEXT_BYTES_MAX else policy.text.encode()

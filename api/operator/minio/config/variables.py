@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cluster.errors import Refused
-from cluster.input_files import UnusableFile, read_bytes, read_secret, read_text
+from cluster.input_files import read_secret, read_text
 
 PREFIX = "MINIO_"
 
@@ -158,15 +158,9 @@ def _is_missing(file: Path) -> bool:
 def _parse_env_file(file: Path) -> tuple[dict[str, str], set[str]]:
     """Return the variables of a file, and the names of those whose entire value is one quoted string."""
     found, quoted = {}, set[str]()
-    try:
-        text = read_text(file)
-    except UnusableFile:  # a Windows editor may have saved comments in a legacy code page
-        text = read_bytes(file).decode("utf-8-sig", errors="surrogateescape")
-    for number, line in enumerate(map(str.strip, text.splitlines()), 1):
+    for number, line in enumerate(map(str.strip, read_text(file).splitlines()), 1):
         if not line or line.startswith("#"):
             continue
-        if "\0" in line or line != line.encode(errors="replace").decode():
-            raise Refused("BadConfig", f"line {number} of {file} is not UTF-8; save the file as UTF-8")
         if match := _ASSIGNMENT.fullmatch(line):
             found[match[1]] = match[3]
             (quoted.add if match[2] and match[2] not in match[3] else quoted.discard)(match[1])

@@ -22,7 +22,7 @@ _CHARACTERS_MAX = 2048
 def encode_token(marker: str) -> str:
     """Encode a listing marker as a continuation token."""
     raw = marker.encode()
-    return base64.urlsafe_b64encode(_VERSION + _token_digest(raw) + raw).decode().rstrip("=")
+    return base64.urlsafe_b64encode(_VERSION + _token_digest(raw) + raw, padded=False).decode()
 
 
 def decode_token(token: str) -> str:

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from api.cli.objects.lifecycle import parse_lifecycle_file
+from api.cli.options import read_json_or_xml_file
 from api.core.operations import lifecycles
 from api.core.operations.lifecycle import scan
 from cluster.errors import Refused
@@ -31,7 +32,7 @@ def dated(date):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_the_forms_of_a_file_mean_the_same(encoding):
+def test_the_forms_of_a_file_mean_the_same(encoding, tmp_path):
     empty = {"Transition": {}, "NoncurrentVersionExpiration": {}, "Filter": {"Prefix": "a/", "And": {}, "Tag": {}}}
     for text in (
         JSON.replace("\n", "\r\n"),
@@ -45,7 +46,9 @@ def test_the_forms_of_a_file_mean_the_same(encoding):
         XML,
         f"\n  {XML}",
     ):
-        assert parse_lifecycle_file(text.encode(encoding)) == parse_lifecycle_file(JSON.encode()), text
+        (file := tmp_path / "rules").write_bytes(text.encode(encoding))
+        document = read_json_or_xml_file(str(file), "rules")
+        assert parse_lifecycle_file(document) == parse_lifecycle_file(JSON.encode()), text
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from tests.api.client.http_script import answering, error, scripted
 DOCUMENT = '{"Statement": "ü"}\n'
 
 
-def test_a_policy_is_sent_as_the_file_has_it(tmp_path: Path) -> None:
+def test_a_policy_is_sent_with_the_text_of_the_file_in_utf_8(tmp_path: Path) -> None:
     file = tmp_path / "policy.json"
     for data in (DOCUMENT.encode(), DOCUMENT.encode("utf-16")):
         file.write_bytes(data)
@@ -22,7 +22,7 @@ def test_a_policy_is_sent_as_the_file_has_it(tmp_path: Path) -> None:
                 done = run_on(script, "policy", "set", "photos", source, given=given)
             assert done.exit_code == 0, done.output
             assert script.seen[0].head.startswith(b"PUT /buckets/photos/policy ")
-            assert script.seen[0].body == data
+            assert script.seen[0].body == DOCUMENT.encode()
             assert script.seen[0].header("x-amz-confirm-remove-self-bucket-access") == ""
     with scripted(answering(204)) as script:
         run_on(script, "policy", "set", "photos", str(file), "--confirm-remove-self-bucket-access")

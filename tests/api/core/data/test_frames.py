@@ -1,11 +1,10 @@
 """Frames give back exactly their content, or an error."""
 
+from compression import zstd
 from random import Random
 
 import pytest
-import zstandard
 
-from api.core.data import frames as module
 from api.core.data.frame_sink import DecompressingSink
 from api.core.data.frames import FrameReader, compress, may_be_compressible
 from chaos.fuzz.mutations import mutate_bytes, split_bytes_randomly
@@ -56,23 +55,26 @@ def test_the_sample_finds_each_run_of_text_that_could_save_enough():
 
 
 def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
-    real = zstandard.ZstdCompressor(1, write_checksum=True)
+    real = zstd.ZstdCompressor(options={zstd.CompressionParameter.checksum_flag: True})
 
     class Faulty:
-        def compress(self, frame):
-            return real.compress(bytes(frame[:-1]) + b"\xff")
+        FLUSH_FRAME = real.FLUSH_FRAME
 
-    monkeypatch.setattr(module.zstandard, "ZstdCompressor", lambda *_, **__: Faulty())
+        def compress(self, frame, mode):
+            return real.compress(bytes(frame[:-1]) + b"\xff", mode)
+
+    monkeypatch.setattr(zstd, "ZstdCompressor", lambda **_: Faulty())
     with pytest.raises(Corrupt, match="does not decompress to its original content"):
         compressed(LOGS)
 
 
 @pytest.mark.parametrize(
     ("size", "options"),
-    [(MIB, {}), (4999, {}), (5000, {"write_checksum": False}), (MIB, {"write_content_size": False})],
+    [(MIB, {}), (4999, {}), (5000, {"checksum_flag": False}), (MIB, {"content_size_flag": False})],
 )
 def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(size, options):
-    stored = zstandard.ZstdCompressor(**{"write_checksum": True} | options).compress(bytes(size))
+    options = {zstd.CompressionParameter[name]: value for name, value in ({"checksum_flag": True} | options).items()}
+    stored = zstd.compress(bytes(size), options=options)
     with pytest.raises(Corrupt, match="does not declare"):
         read(Frames.from_frame_lengths(5000, [len(stored)]), stored, 0, 5000, Random(1))
 
@@ -81,7 +83,7 @@ def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(siz
 def test_damaged_frames_and_lengths_give_the_content_or_an_error(rounds):
     content = (LOGS[:900] * 300)[: FRAME_BYTES + 5000]
     (frames, stored), random, refused = compressed(content), Random(rounds), 0
-    tokens = (zstandard.FRAME_HEADER, b"\x50\x2a\x4d\x18", b"\xff" * 8, bytes(3), stored)
+    tokens = (stored[:4], b"\x50\x2a\x4d\x18", b"\xff" * 8, bytes(3), stored)
     for _ in range(rounds):
         pieces = [stored[: frames.frame_start(1)], stored[frames.frame_start(1) :], frames.ends]
         which = random.randrange(3)

@@ -86,6 +86,7 @@ def test_counts_and_errors_do_not_change_the_identity_of_a_problem():
         ("1 chunk daemon is up; a write needs 2", "0 chunk daemons are up; a write needs 2"),
         ("the backup to /a has failed 1 time, last on x: NoRoom", "the backup to /a has failed 2 times, last on y"),
         ("the scheduled backup to /a is 5 minutes late", "the scheduled backup to /a is 2 hours late"),
+        ("the scheduled backup to /b is 1 hour and 5 minutes late", "the scheduled backup to /b is 2 hours late"),
         ("chunk-1 is down", "chunk-1 is down: /a is missing"),
         ("chunk-2 is down",),
         *((f"the host {name} is down: start it",) for name in ("10.0.0.1", "10.0.0.2", "fd00::1", "fd00::2")),

@@ -421,7 +421,7 @@ async def a_scheduled_backup_fails(_patch):
         await w.shows("ok", 0, "backup: none yet, in /mnt/b; running, 25 % done")
         await record_backup(w, BackupProgress(), ended=True)
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
-        await w.shows("ok", 0, "backup: full, ", " old, in /mnt/b; every 24 hours")
+        await w.shows("ok", 0, "backup: full, ", " old, in /mnt/b; every day")
         await record_backup(w, BackupProgress(), ended=True, code="Interrupted")
         await w.shows("ok", 0, "Interrupted")
         await record_backup(w, BackupProgress(), ended=True, code="NoRoom")

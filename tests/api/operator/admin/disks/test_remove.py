@@ -116,7 +116,7 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         found = await estimate_drain_movement(admin, first.disk_id)
         assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
         assert found.describe(config) == "1 replica with 19.5 KiB is copied"
-        assert "in about 60 seconds at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
+        assert "in about 1 minute at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
         unchanged = await estimate_rebalancing(admin, first, *others)
         assert unchanged.describe(config) == "no replicas are copied"
         added = [Disk(bytes([number]) * 16, f"m{number}", f"z{number}", 10**6) for number in range(100, 103)]

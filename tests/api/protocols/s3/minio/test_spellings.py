@@ -8,7 +8,6 @@ import pytest
 from api.operator.minio.config.variables import MinioVariables
 from api.runtime.server.http1 import header_lines
 from cluster.config import S3Config
-from cluster.errors import Refused
 from cluster.limits import Limits
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.minio.boxes import LOCKING, VERSIONING, box, keys
@@ -27,12 +26,12 @@ def test_only_s3_capitalizes_the_names_of_headers():
     assert header_lines((*headers, ("x-amz-id-2", "3"))) == spelled
 
 
-def test_a_file_of_variables_may_have_comments_in_a_code_page(tmp_path):
+def test_a_file_of_variables_may_come_from_windows_but_not_in_a_code_page(tmp_path):
     environment = {"MINIO_CONFIG_ENV_FILE": str(file := tmp_path / "config.env")}
-    file.write_bytes("# geändert\r\nexport MINIO_A_my-app=on\r\n".encode("cp1252"))
+    file.write_bytes("# geändert\r\nexport MINIO_A_my-app=on\r\n".encode("utf-8-sig"))
     assert MinioVariables(environment).get_text("A_my-app") == "on"
     file.write_bytes("MINIO_ROOT_PASSWORD=geändert".encode("cp1252"))
-    with pytest.raises(Refused, match=r"line 1 of .* is not UTF-8"):
+    with pytest.raises(OSError, match="encoding is not supported"):
         MinioVariables(environment)
 
 
