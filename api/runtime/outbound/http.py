@@ -7,10 +7,11 @@
 * An error never contains the URL, a header or the server's response, because any of them may contain a secret.
 """
 
+import math
 import ssl
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from urllib.parse import unquote_to_bytes
 lazy from urllib.request import getproxies, proxy_bypass
@@ -31,6 +32,9 @@ RESPONSE_BYTES_MAX = 256 * KIB
 
 CONNECTIONS_MAX = 32
 """The maximum number of connections that one `ExternalHttpClient` opens."""
+
+_UNWANTED_BODY_TIMEOUT_S = 1.0
+"""How long to wait for a body that the caller does not want. If the body takes longer, its connection is not reused."""
 
 
 class ExternalHttpClient(trio.abc.AsyncResource):
@@ -68,23 +72,31 @@ class ExternalHttpClient(trio.abc.AsyncResource):
     async def call_with_headers(
         self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
     ) -> tuple[int, Mapping[str, str], bytes]:
-        """Send a request as `call` does, and return the status, the headers and the body of the response."""
+        """Send a request as `call` does, and return the status, the headers and the body of the response.
+
+        Without `reads_body`, the returned body is empty, and nothing that follows the headers fails the request.
+        """
         try:
-            with trio.fail_after(self._call_s_max or CALL_S_MAX):
+            with trio.fail_after(self._call_s_max or CALL_S_MAX) as call:
                 async with self._opening:
                     if self._transport is None:
                         self._transport = await trio.to_thread.run_sync(self._open, url)
                 response = await self._transport.handle_async_request(self._request(url, headers, body))
                 async with aclosing(response):
-                    return (
-                        response.status_code,
-                        response.headers,
-                        await _read_limited_body(response, self._response_bytes_max) if reads_body else b"",
-                    )
+                    if reads_body:
+                        received = await _read_limited_body(response, self._response_bytes_max)
+                        return response.status_code, response.headers, received
+                    call.deadline = math.inf
+                    # Only a connection whose response was read to its end can be reused.
+                    with trio.move_on_after(_UNWANTED_BODY_TIMEOUT_S), suppress(OSError, httpx2.HTTPError):
+                        await _read_limited_body(response, self._response_bytes_max)
+                    return response.status_code, response.headers, b""
         except trio.TooSlowError, httpx2.TimeoutException:
             raise TimeoutError("the server did not respond in time") from None
         except httpx2.ProxyError as error:
             raise OSError(f"the proxy has refused the connection: {error}") from None
+        except httpx2.RemoteProtocolError:
+            raise ConnectionError("the connection was closed without a response, or the response is not HTTP") from None
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
             raise _underlying_os_error(error) or OSError(f"the HTTP request failed: {type(error).__name__}") from None
 

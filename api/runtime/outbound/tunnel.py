@@ -21,7 +21,7 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
     host_and_port = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
     if (proxy := configured_proxy_for_url(f"//{host_and_port}")) is None:
         return await trio.open_tcp_stream(host, port)
-    stream = await connect_to_proxy(proxy)
+    stream = await _connect_to_proxy(proxy)
     try:
         status = await _send_connect_request(stream, host_and_port, proxy)
         if not 200 <= status < 300:
@@ -32,7 +32,7 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
     return stream
 
 
-async def connect_to_proxy(proxy: Proxy) -> trio.SocketStream:
+async def _connect_to_proxy(proxy: Proxy) -> trio.SocketStream:
     """Open a TCP connection to the proxy itself. Raises OSError if the proxy is unreachable."""
     try:
         return await trio.open_tcp_stream(proxy.host, proxy.port)

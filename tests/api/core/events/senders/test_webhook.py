@@ -29,8 +29,8 @@ async def scripted(*pieces, context=None):
         connections.append(stream)
         stream = trio.SSLStream(stream, context, server_side=True) if context else stream
         with suppress(trio.BrokenResourceError):
-            async for _ in stream:
-                for piece in pieces:
+            async for received in stream:
+                for piece in pieces if received.endswith(MESSAGE.body) else ():
                     if piece is CLOSE:
                         return
                     await stream.send_all(piece)
@@ -71,7 +71,7 @@ async def test_the_signature_is_that_of_the_example_of_standard_webhooks(nursery
         ((OK + b"Content-Length: 0\r\n\r\n", CLOSE), 3),
         ((OK + b"Content-Length: 9\r\n\r\n", CLOSE), 3),
         ((OK + b"Content-Length: 1000000000\r\n\r\n", bytes(200_000)), 3),
-        (((OK + b"Content-Length: 0\r\n\r\n") * 2,), 3),
+        ((OK + b"Content-Length: 0\r\n\r\nstray bytes",), 3),
     ],
 )
 async def test_a_status_2xx_acknowledges_whatever_follows(pieces, connections):
@@ -88,8 +88,8 @@ async def test_a_status_2xx_acknowledges_whatever_follows(pieces, connections):
         ((b"HTTP/1.1 307 There\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n",), "redirects are not followed"),
         ((b"HTTP/1.1 100 Continue\r\n\r\n", CLOSE), "closed without a response"),
         ((OK, CLOSE), "closed without a response"),
-        ((b"SSH-2.0\r\n",), "not HTTP"),
-        ((OK, b"A: " + b"b" * 100_000), "more than 65536 bytes"),
+        ((b"SSH-2.0\r\n\r\n",), "not HTTP"),
+        ((OK, b"A: " + b"b" * 200_000), "not HTTP"),
     ],
 )
 async def test_anything_else_is_a_failure_with_its_reason(pieces, reason):
