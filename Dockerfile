@@ -61,5 +61,5 @@ ENV TRILITH_DIR=/data
 USER 1000
 HEALTHCHECK --start-period=2m CMD ["curl", "--fail", "--silent", "--show-error", "--noproxy", "*", "--max-time", "5", \
   "http://127.0.0.1:9000/minio/health/cluster/read"]
-CMD ["up", "--listen", "::", "--insecure-listen"]
+CMD ["up", "--s3-listen", "::", "--insecure-listen"]
 COPY --from=build /installed /

@@ -5,5 +5,3 @@ migration, cli. The modules in this folder compose the API process. docs/archite
 """
 
 import cluster  # noqa: F401 - before trio, so that trio imports less
-
-__path__.append(f"{__path__[0]}/legacy")  # `python -m api.backup` finds api/legacy/backup

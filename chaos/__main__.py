@@ -22,8 +22,6 @@ _GROUPS = (
 @click.group(
     cls=CommandGroup,
     commands=[fault_commands.run_demo, *_GROUPS, fuzz_commands.fuzz],
-    # Scripts for earlier releases omit the group, as in `trilith chaos inject kill`.
-    unlisted={name: command for group in _GROUPS for name, command in group.commands.items()},
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 def main() -> None:

@@ -1,6 +1,5 @@
 """Commands that simulate the cluster or a part of it, and that test the simulators themselves."""
 
-import copy
 import math
 import os
 import secrets
@@ -380,8 +379,4 @@ def unguarded(seeds: str, as_json: bool, file: Path | None) -> None:
         _write_table_to_page(file, "unguarded", unguarded_campaign.format_table(tallies))
 
 
-bare = copy.copy(unguarded)
-"""A hidden alias of the command `unguarded`, under the name that earlier releases used."""
-bare.name, bare.hidden = "bare", True
-
-COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, whole, bare)
+COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, whole)

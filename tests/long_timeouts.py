@@ -47,6 +47,6 @@ def steward_stopped(cluster):
 
     With a `horizon_s` of seconds, the steward deletes the first chunks of a slow upload as orphans.
     """
-    cluster.run_command("node", "stop", "steward-1", "--dir", str(cluster.folder))
+    cluster.run_command("process", "stop", "steward-1", "--dir", str(cluster.folder))
     yield
-    cluster.run_command("node", "start", "steward-1", "--dir", str(cluster.folder))
+    cluster.run_command("process", "start", "steward-1", "--dir", str(cluster.folder))

@@ -31,7 +31,7 @@ COMMAND_LINE = "api.cli"
 
 LAYERS = f"""
 {" < ".join(f"api.{folder}" for folder in API_ORDER)}
-api.operator < api < api.testing < api.legacy
+api.operator < api < api.testing
 cluster < cluster.local < cluster.node_keys < cluster.rpc < cluster.tracing
 metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.command_and_query < metaraft.protocol.iam < metaraft.protocol
@@ -75,10 +75,10 @@ RUNNING_THE_COMMAND = (COMMAND_LINE, "chaos", "api.host.__main__")
 """The entry point of a detached supervisor executes `trilith up` when another release is installed."""
 
 RELEASED_PROGRAMS = (
-    *("api.admin.local", "api.admin.local.check", "api.admin.local.counters", "api.backup", "api.backup.requested"),
-    *("api.cli.check.counters", "api.cli.declarations", "api.cli.main", "api.declarations.file", "api.host"),
+    *("api.cli.main", "api.host", "api.host.admin", "api.host.admin.check", "api.host.admin.counters"),
+    *("api.host.backup", "api.host.backup.requested", "api.operator.declarations.file"),
 )
-"""Running processes of earlier releases start these modules with `python -m`, beside the roles."""
+"""Running processes of the previous release start these modules with `python -m`, beside the roles."""
 
 READING_LIKE_MINIO = (
     *(
@@ -295,10 +295,7 @@ def test_each_module_that_the_product_starts_is_a_program() -> None:
     }
     assert "api.host" in started
     for module in (*started, *RELEASED_PROGRAMS):
-        source = program_source(module)
-        assert 'if __name__ == "__main__":' in source, module
-        for target in re.findall(r'run_module\("([\w.]+)"', source):
-            assert 'if __name__ == "__main__":' in program_source(target), target
+        assert 'if __name__ == "__main__":' in program_source(module), module
 
 
 def test_the_layers_have_no_cycle() -> None:

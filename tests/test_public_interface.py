@@ -1,6 +1,7 @@
-"""The public interface of each earlier release still exists: commands, routes, settings, error codes and exit codes.
+"""The public interface of the latest release still exists: commands, routes, settings, error codes and exit codes.
 
-`stored/interface-N.json` has the interface of one release, and `stored/interface.py` reads that of this checkout.
+`stored/interface.json` has the names that the manual of that release teaches, and `stored/interface.py` reads the
+interface of this checkout.
 """
 
 import json
@@ -15,16 +16,13 @@ from tests.stored import interface
 from tests.stored.error_codes import produced_codes
 from tests.stored.routes import STEPS, wrong_responses
 
-RELEASES = [
-    json.loads(path.read_text("utf-8")) for path in sorted(Path(__file__).parent.glob("stored/interface-*.json"))
-]
+RELEASE = json.loads((Path(__file__).parent / "stored/interface.json").read_text("utf-8"))
 
 
 def recorded(section: str) -> list[Any]:
-    """The entries of a section in all releases; those of a dictionary as pairs."""
-    found = [release[section] for release in RELEASES if section in release]
-    assert found, section
-    return [entry for entries in found for entry in (entries.items() if isinstance(entries, dict) else entries)]
+    """The entries of a section; those of a dictionary as pairs."""
+    entries = RELEASE[section]
+    return list(entries.items() if isinstance(entries, dict) else entries)
 
 
 def missing(section: str, present: Mapping[str, Iterable[Any]]) -> list[str]:
@@ -58,13 +56,13 @@ def test_s3_operations_with_their_parameters_and_headers() -> None:
 
 async def test_each_s3_operation_is_served() -> None:
     async with running_cluster() as cluster:
-        for request, response in dict.fromkeys(recorded("s3 responses")):
+        for request, response in recorded("s3 responses"):
             assert await interface.s3_response(cluster, request) == response, request
 
 
 async def test_each_iam_and_sts_action_is_served_and_accepts_its_parameters() -> None:
     async with running_cluster() as cluster:
-        for action, response in dict.fromkeys(recorded("iam responses")):
+        for action, response in recorded("iam responses"):
             assert await interface.iam_response(cluster, action) == response, action
         for action, parameters in recorded("iam actions"):  # unsigned, so that no action changes anything
             assert "unsupported" not in await interface.iam_response(cluster, action, parameters, sign=False), action

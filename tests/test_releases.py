@@ -10,7 +10,6 @@ from trilith import __version__
 
 
 def test_the_version_is_above_that_of_every_recorded_release():
-    assert len(list(CHECKOUT.glob("tests/stored/interface-*.json"))) == len(RELEASES)
     for release in RELEASES:
         assert [*map(int, release.version.split("."))] < [*map(int, re.findall(r"\d+", __version__))]
 

@@ -30,7 +30,7 @@ REPLACED = {
 """Words that this project does not use, also as a part of a name, and what to write instead."""
 
 RELEASED = {
-    "flags": ("--anew", "--new-authority", "--no-rights", "--rights", "--withdraw", "--withdrawable"),
+    "flags with which tests/stored runs earlier releases": ("--rights",),
     "error codes": ("BadAuthorities", "NoAuthority", "NoFormerKey", "NoRights", "NoRoom", "NotMended"),
     "names in the APIs": (
         "Mended",
@@ -145,7 +145,6 @@ def test_a_replaced_word_is_found_in_prose_and_in_names(text):
         "recommended headroom",
         "a certificate authority",
         "there is no file",
-        "--rights",
         'body["rights"]',
         "len(chosen)",
     ],

@@ -4,9 +4,9 @@ The module of a command is imported only when the command runs, so that a small 
 """
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from api.cli.grammar import SHORT_VERBS, CommandGroup
+from api.cli.grammar import CommandGroup
 
 
 class LazyCommand(NamedTuple):
@@ -20,10 +20,10 @@ class LazyCommand(NamedTuple):
 type CommandEntry = LazyCommand | CommandGroup
 
 
-def _command_group(text: str, sources: Mapping[str, str], **aliases: Any) -> CommandGroup:
+def _command_group(text: str, sources: Mapping[str, str]) -> CommandGroup:
     """Build a command group whose subcommands come from several modules. The first line of `text` is the group's
     summary in `trilith --help`."""
-    return CommandGroup(help=text, sources=sources, **aliases)
+    return CommandGroup(help=text, sources=sources)
 
 
 _HOST = {
@@ -34,7 +34,7 @@ _HOST = {
 }
 _DISK = {
     "list": ".disks.listing:show",
-    "add": ".disks.add:add_disk",
+    "add": ".disks.add:add",
     "set": "api.cli.disks.change:change",
     "remove": ".disks.change:remove",
     "drain": "api.cli.disks.change:drain",
@@ -145,7 +145,7 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
         "sync": LazyCommand(".objects.sync:sync", "Synchronize a folder and a bucket, copying only changes."),
         "share": LazyCommand(".users.share:share", "Share an object or folder with people without an access key."),
         "user": LazyCommand(".users.users:user", "List, add and remove users, and set their permissions."),
-        "backup": _command_group(_BACKUP_HELP, _BACKUP, old_names={"save": "add"}),
+        "backup": _command_group(_BACKUP_HELP, _BACKUP),
         "down": LazyCommand(".local.up:down", "Stop the cluster on this host."),
     },
     "Objects": {
@@ -234,20 +234,8 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
 
 LISTED_COMMANDS = {name: entry for section in HELP_SECTIONS.values() for name, entry in section.items()}
 
-LEGACY_COMMANDS: dict[str, CommandEntry] = {
-    "mb": LazyCommand(_BUCKET["add"]),
-    "rb": LazyCommand(_BUCKET["remove"]),
-    "versioning": LazyCommand(".objects.buckets:versioning"),
-    "node": _command_group(
-        "The previous name of `trilith disk`, `trilith process` and `trilith host add`.",
-        _DISK | _PROCESS | {"add": ".disks.add:add", "invite": ".hosts.invite:invite"},
-    ),
-    # Without `create`: `snapshot create photos` would seem to snapshot a bucket, but write a backup file.
-    "snapshot": _command_group(_BACKUP_HELP, _BACKUP, old_names={"save": "add"}, synonyms=SHORT_VERBS),
-    "notify": LazyCommand(".events.notify:notify"),
-    "replicate": LazyCommand(".objects.replication:replicate"),
-}
-"""Commands of earlier releases that newer commands have replaced. They still work, but the help does not list them."""
+SHORT_COMMANDS = {"mb": LazyCommand(_BUCKET["add"]), "rb": LazyCommand(_BUCKET["remove"])}
+"""The names that users know from the AWS CLI and from `mc`. The help names them below the list of commands."""
 
 INTERNAL_COMMANDS: dict[str, CommandEntry] = {
     "chart-job": LazyCommand(".hosts.chart_job:chart_job"),

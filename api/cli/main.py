@@ -3,9 +3,10 @@
 
 import importlib
 import os
+import re
 import sys
 from io import TextIOWrapper
-from typing import Any, cast
+from typing import Any
 
 import click
 from click.shell_completion import CompletionItem
@@ -13,8 +14,8 @@ from click.shell_completion import CompletionItem
 from api.cli.commands import (
     HELP_SECTIONS,
     INTERNAL_COMMANDS,
-    LEGACY_COMMANDS,
     LISTED_COMMANDS,
+    SHORT_COMMANDS,
     CommandEntry,
     LazyCommand,
 )
@@ -27,8 +28,8 @@ lazy from cluster.errors import Refused
 lazy from cluster.linux import report_blocked_syscalls_as_enosys, require_linux
 
 _EPILOG = """`trilith COMMAND --help` explains a command. Subcommands also accept `ls` for `list`, `create` for `add`,
-and `rm` or `delete` for `remove`. Commands that print results accept --json, and commands that can preview their
-changes accept --plan.
+and `rm` or `delete` for `remove`. `mb` and `rb` are short for `bucket add` and `bucket remove`. Commands that print
+results accept --json, and commands that can preview their changes accept --plan.
 
 Exit codes: 0 done, 1 refused, 2 usage, 3 not found, 4 not authorised, 5 unavailable (did not happen), 6 outcome
 unknown, 7 corrupt, 8 incomplete."""
@@ -46,6 +47,20 @@ def _lacks_dir_option(error: click.UsageError, arguments: list[str]) -> bool:
         return False
     has_option = any("--dir" in one.opts for one in error.ctx.command.params)
     return has_option and any(one in error.message and os.path.isdir(one) for one in arguments)
+
+
+def _translate_previous_release(args: list[str]) -> list[str]:
+    """Return `args` with the current names, if they are a command line with which release 0.5.0 starts a host.
+
+    After an upgrade, its running supervisor executes `up --listen=ADDRESS`, a container that is recreated may keep its
+    `up --listen ::`, and its Helm chart starts a new image with `host /data/store --listen ::`.
+    """
+    match args:
+        case ["up", *words]:
+            return ["up", *(re.sub(r"^--listen(?==|$)", "--s3-listen", word) for word in words)]
+        case ["host", "/data/store" as folder, "--listen", *words]:
+            return ["autojoin", folder, "--s3-listen", *words]
+    return args
 
 
 class _RootGroup(click.Group):
@@ -68,7 +83,7 @@ class _RootGroup(click.Group):
             and args[0].lstrip("-").partition("=")[0] in _MINIO_GLOBAL_OPTIONS
         ):
             args.insert(0, args.pop(args.index("server")))
-        return super().parse_args(ctx, args)
+        return super().parse_args(ctx, _translate_previous_release(args))
 
     def invoke(self, ctx: click.Context) -> object:
         report_blocked_syscalls_as_enosys()
@@ -93,7 +108,7 @@ class _RootGroup(click.Group):
         if cmd_name == "chaos" and sys.platform != "linux":  # the chaos modules cannot be imported on other platforms
             any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
             return click.Command(cmd_name, any_words, require_linux, help=_command_summary(LISTED_COMMANDS[cmd_name]))
-        entry = LISTED_COMMANDS.get(cmd_name) or LEGACY_COMMANDS.get(cmd_name) or INTERNAL_COMMANDS.get(cmd_name)
+        entry = LISTED_COMMANDS.get(cmd_name) or SHORT_COMMANDS.get(cmd_name) or INTERNAL_COMMANDS.get(cmd_name)
         return load_command(entry.source) if isinstance(entry, LazyCommand) else entry
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -113,8 +128,6 @@ class _RootGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command for `args`. For an unknown name, raise NoSuchCommand with a suggestion."""
-        if args[0] == "host" and self._is_legacy_autojoin(ctx, args[1:]):
-            return "host", self.get_command(ctx, "autojoin"), args[1:]
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:  # click would suggest only commands that are already imported
@@ -122,19 +135,6 @@ class _RootGroup(click.Group):
             meant = " or ".join(map(repr, suggest_commands(name)))
             advice = f"Did you mean {meant}?" if meant else "`trilith --help` lists the commands."
             raise click.exceptions.NoSuchCommand(name, f"No such command {name!r}. {advice}", ctx=ctx) from None
-
-    def _is_legacy_autojoin(self, ctx: click.Context, args: list[str]) -> bool:
-        """Return whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.
-
-        The folder argument of `autojoin` may have the same name as a subcommand of `host`. In a container,
-        TRILITH_HOSTS is set for all commands, so such a name is treated as a folder only if that folder exists.
-        """
-        if any(word.partition("=")[0] == "--hosts" for word in args):
-            return True
-        if not os.environ.get("TRILITH_HOSTS") or args[:1] in (["-h"], ["--help"]):
-            return False
-        verbs = cast(click.Group, self.get_command(ctx, "host"))
-        return not args or verbs.get_command(ctx, args[0]) is None or os.path.isdir(args[0])
 
 
 @click.group(cls=_RootGroup, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})

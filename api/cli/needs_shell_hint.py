@@ -8,7 +8,7 @@ from api.client.ports import find_operator_port_settings
 from api.operator.schema import HostFacts, StatusFacts
 from cluster.errors import Refused, TrilithError
 
-_HOST_LOCAL_COMMANDS = frozenset({"disk", "node", "process", "down", "up", "service"})
+_HOST_LOCAL_COMMANDS = frozenset({"disk", "process", "down", "up", "service"})
 """Commands that act on the host where they run."""
 
 

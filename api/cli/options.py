@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_cluster_directory, find_connection_settings
 from api.client.http import Client
@@ -52,7 +51,7 @@ def version_option[F: Callable[..., Any]](
     text: str = "Use this version instead of the current one.",
 ) -> Callable[[F], F]:
     """Return the option --version-id, which sets the parameter `version`."""
-    return click.option("--version-id", "version", cls=RenamedOption, old_name="--version", metavar="ID", help=text)
+    return click.option("--version-id", "version", metavar="ID", help=text)
 
 
 def apply_option_decorators[F](function: F, options: Sequence[Callable[[F], F]]) -> F:

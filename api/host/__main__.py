@@ -19,7 +19,7 @@ def portable_up_command(spec: HostSpec) -> list[str]:
     been installed.
     """
     values = {
-        "listen": spec.listen,
+        "s3-listen": spec.listen,
         "port": spec.port,
         "admin-listen": spec.admin_listen,
         "admin-port": spec.admin_port,

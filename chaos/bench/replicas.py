@@ -43,7 +43,7 @@ async def replace_disk(roles: ClusterProcesses) -> None:
     await trio.run_process(prepare, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     roles.start(node.name, wait=False)
     await trio.to_thread.run_sync(roles.wait_ready, node.name)
-    replace = partial(LocalCluster(roles.folder).run_command, "node", "replace", node.name, "--dir", str(roles.folder))
+    replace = partial(LocalCluster(roles.folder).run_command, "disk", "replace", node.name, "--dir", str(roles.folder))
     await trio.to_thread.run_sync(replace)
 
 

@@ -23,7 +23,7 @@ async def add_or_remove_daemon(site: ClusterUnderTest, rng: Random) -> None:
         with site.recording_fault("node", "a chunk daemon is added", []):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_start_new_chunk_daemon, site)
-                await _run_node_command(site, "add")
+                await _run_disk_command(site, "add")
                 nursery.cancel_scope.cancel()
         return
     names = [name for name in site.processes_eligible_for_fault() if name in site.daemon_names]
@@ -39,9 +39,9 @@ async def add_or_remove_daemon(site: ClusterUnderTest, rng: Random) -> None:
 
 
 async def _drain_and_remove(site: ClusterUnderTest, name: str) -> None:
-    if not (await _run_node_command(site, "drain", name) and await _run_node_command(site, "remove", name)):
+    if not (await _run_disk_command(site, "drain", name) and await _run_disk_command(site, "remove", name)):
         # Cancels the drain, because later checks expect chunks on every disk.
-        await _run_node_command(site, "drain", name, "--cancel")
+        await _run_disk_command(site, "drain", name, "--cancel")
         return
     process = site.roles.processes.pop(name)
     site.roles.config = load(site.roles.folder / FILE_NAME)
@@ -51,7 +51,7 @@ async def _drain_and_remove(site: ClusterUnderTest, name: str) -> None:
 
 async def _start_new_chunk_daemon(site: ClusterUnderTest) -> None:
     """Wait until a new chunk daemon appears in the configuration, and start its process, as a supervisor would."""
-    # Polls until `trilith node add` has written the new daemon into the configuration.
+    # Polls until `trilith disk add` has written the new daemon into the configuration.
     while len((config := load(site.roles.folder / FILE_NAME)).chunkd) == len(site.daemon_names):  # noqa: ASYNC110
         await trio.sleep(0.1)
     site.roles.config = config
@@ -60,5 +60,5 @@ async def _start_new_chunk_daemon(site: ClusterUnderTest) -> None:
     write_pid(site.roles.folder / "run" / f"{name}.pid", site.roles.processes[name].pid)
 
 
-async def _run_node_command(site: ClusterUnderTest, *arguments: str) -> bool:
-    return await site.retry_node_command(*arguments, within_s=NODE_CHANGE_TIMEOUT_S)
+async def _run_disk_command(site: ClusterUnderTest, *arguments: str) -> bool:
+    return await site.retry_disk_command(*arguments, within_s=NODE_CHANGE_TIMEOUT_S)

@@ -135,7 +135,7 @@ async def _replace_disk(site: ClusterUnderTest, name: str) -> None:
         nursery.start_soon(_start_daemon_when_disk_ready, site, name)
         # The error DiskInUse counts as success: it means that an earlier attempt failed after it had committed the
         # replacement.
-        if not await site.retry_node_command("replace", name, within_s=REPLACE_TIMEOUT_S, done_if=b"DiskInUse"):
+        if not await site.retry_disk_command("replace", name, within_s=REPLACE_TIMEOUT_S, done_if=b"DiskInUse"):
             nursery.cancel_scope.cancel()
 
 

@@ -243,8 +243,8 @@ class ClusterUnderTest:
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
-    async def retry_node_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
-        """Retry `trilith node ...` until it succeeds or its output contains `done_if`, and return whether it did.
+    async def retry_disk_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
+        """Retry `trilith disk ...` until it succeeds or its output contains `done_if`, and return whether it did.
 
         Records a violation on timeout. No new fault starts in the second half of the timeout, because continuous faults
         could keep any work from finishing.
@@ -254,20 +254,20 @@ class ClusterUnderTest:
             nursery.cancel_scope.relative_deadline = within_s
             nursery.start_soon(self._suspend_faults, within_s / 2)
             while True:
-                code, output = await self.run_command("node", *arguments, "--dir", str(self.roles.folder))
+                code, output = await self.run_command("disk", *arguments, "--dir", str(self.roles.folder))
                 if code == 0 or (done_if is not None and done_if in output):
                     nursery.cancel_scope.cancel()
                     return True
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, max(RETRY_S, within_s / RETRIES_MIN))
         self.record_violation(
-            f"`trilith node {' '.join(arguments)}` kept failing for {within_s:.0f} s: {output.decode()}"
+            f"`trilith disk {' '.join(arguments)}` kept failing for {within_s:.0f} s: {output.decode()}"
         )
         return False
 
     async def _suspend_faults(self, after_s: float) -> None:
         await trio.sleep(after_s)
-        self.harness.say("suspending new faults until the pending `trilith node` command succeeds")
+        self.harness.say("suspending new faults until the pending `trilith disk` command succeeds")
         self.harness.run.increment_count("suspensions")
         self.overdue_commands += 1
         try:

@@ -92,7 +92,7 @@ def run_seeds_in_parallel(
     the product iterates over some sets.
     """
     each = -(-(last - first + 1) // jobs)
-    command = [sys.executable, "-P", "-m", "chaos", simulator, "--json", *options]
+    command = [sys.executable, "-P", "-m", "chaos", "simulate", simulator, "--json", *options]
     running = [
         subprocess.Popen(  # noqa: S603 - runs our own `chaos` package
             [*command, "--seeds", f"{begin}-{min(last, begin + each - 1)}"],

@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-import click
 from click.testing import CliRunner
 
 from chaos.__main__ import main
@@ -14,12 +13,6 @@ ROOT = Path(__file__).parents[2]
 def test_the_help_lists_only_the_demo_and_the_groups():
     listed = CliRunner().invoke(main, ["--help"]).output.partition("Commands:\n")[2]
     assert re.findall(r"^  (\S+)", listed, re.MULTILINE) == ["demo", "inject", "simulate", "measure", "fuzz"]
-
-
-def test_each_command_also_works_without_its_group():
-    for group in ("inject", "simulate", "measure"):
-        for name, command in main.commands[group].commands.items():
-            assert main.get_command(click.Context(main), name) is command
 
 
 def test_the_manual_names_only_listed_commands():

@@ -75,7 +75,7 @@ async def test_the_webhook_purges_each_changed_object_even_if_the_cdn_fails_at_f
         run = partial(trio.run_process, line, env=environment, check=False, stderr=subprocess.DEVNULL)
         await site.nursery.start(run)
         await until(lambda: is_listening(port))
-        await site.trilith("notify", "default", "cdn")
+        await site.trilith("notification", "add", "default", "cdn")
 
         cdn.is_down = True
         await site.cluster.put("/objects/a%20b%2B/index.html")

@@ -132,11 +132,11 @@ def wait_firing(prometheus: Prometheus, *names: str, cause: Callable[[], object]
 @contextmanager
 def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
     """Without a node, which then starts with the current configuration."""
-    cluster.run_command("node", "stop", name, "--dir", str(cluster.folder))
+    cluster.run_command("process", "stop", name, "--dir", str(cluster.folder))
     try:
         yield
     finally:
-        cluster.run_command("node", "start", name, "--dir", str(cluster.folder))
+        cluster.run_command("process", "start", name, "--dir", str(cluster.folder))
 
 
 def test_a_certificate_for_one_day_raises_an_alert(cluster: LocalCluster, prometheus: Prometheus) -> None:
@@ -165,7 +165,7 @@ def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus:
     block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)
     assert Http(cluster.access())("PUT", "/objects/large", random_bytes(3 * CHUNK_BYTES)).status == 201
     cluster.set_limits(disk_reserve_bytes=0)  # so that the command accepts a small capacity
-    change = ("node", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
+    change = ("disk", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
     cluster.run_command(*change, str(2 * CHUNK_BYTES))
     try:
         prometheus.wait_for('trilith_disk_free_bytes{disk="chunk-3"} == 0')
@@ -254,7 +254,7 @@ def test_a_filling_disk_and_a_late_clock_of_a_member_raise_alerts(
         wait_firing(prometheus, "MemberSpaceRunsOut", cause=fill)
 
     follower = next(node.name for node in cluster.config.member if node.name != cluster.wait_for_leader())
-    cluster.run_command("node", "stop", follower, "--dir", str(cluster.folder))
+    cluster.run_command("process", "stop", follower, "--dir", str(cluster.folder))
     clock_offset.ClockOffset(cluster.folder / "offset").set(-60)
     roles = ClusterProcesses(cluster.folder)
     try:

@@ -129,7 +129,7 @@ def check_transfers():
     assert contents("alike") == ({"README": b"README"} if ignores_case else {"Readme": b"Readme"})
 
 
-ADMINISTRATION = """ls; ls box; stat box/a.js; du box; find box --name *.js; share box/a.js; mv box/a.js box/b.js
+ADMINISTRATION = """ls; ls box; stat box/a.js; du box; find box --match *.js; share box/a.js; mv box/a.js box/b.js
     cp box/b.js box/c.js; tag set box/b.js a=b; uploads list box; job list; bucket show box; bucket snapshot box one
     bucket set box --versioning; status --all; host list; disk list; class list; edge list; check
     disk set chunk-1 --weight 2 --plan; backup schedules; user add ann --no-permissions; user list; group add team

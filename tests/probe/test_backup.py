@@ -89,7 +89,7 @@ def fill(site: LocalCluster) -> Content:
     content.put(site, "/buckets/coded/objects/k", random_bytes(3 * MIB))
     fill_past(site, content)
     trilith("mb", "versions", "--dir", site.folder)
-    trilith("versioning", "versions", "enable", "--dir", site.folder)
+    trilith("bucket", "set", "versions", "--versioning", "--dir", site.folder)
     for number in range(3):
         data = random_bytes(10_000 * (number + 1))
         reply = content.put(site, "/buckets/versions/objects/k", data)
@@ -159,7 +159,7 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         with writing(old) as acknowledged:
             block_until(lambda: len(acknowledged) > 30, logs=old.log_tails)
             before = dict(acknowledged)
-            saved = json.loads(trilith("snapshot", "save", file, "--dir", old.folder, "--json").stdout)
+            saved = json.loads(trilith("backup", "add", file, "--dir", old.folder, "--json").stdout)
             at_end = len(acknowledged)
             block_until(lambda: len(acknowledged) > at_end + 30, logs=old.log_tails)
         content.objects |= before
@@ -170,15 +170,15 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         for key in deleted.values():
             assert Http(old.access())("DELETE", f"/objects/{key}").status == 204
         block_until(lambda: not any(one.name in deleted for one in replicas_below(old.folder)), logs=old.log_tails)
-        assert json.loads(trilith("snapshot", "check", old.folder, "--json").stdout)["chunks"] > 10
-    assert json.loads(trilith("snapshot", "verify", file, "--json").stdout)["snapshot"] == saved
+        assert json.loads(trilith("backup", "check", old.folder, "--json").stdout)["chunks"] > 10
+    assert json.loads(trilith("backup", "verify", file, "--json").stdout)["snapshot"] == saved
     for member in old.config.member:
         shutil.rmtree(old.folder / member.directory)
     keys = ("--cluster-key-file", old.folder / "cluster.key", "--credentials-file", old.folder / "credentials.json")
-    made = json.loads(trilith("snapshot", "restore", file, new.folder, *keys, "--json").stdout)
+    made = json.loads(trilith("backup", "restore", file, new.folder, *keys, "--json").stdout)
     assert made["lost_keys"] == []
     for node in old.config.chunkd:
-        trilith("snapshot", "adopt", old.folder / node.directory, "--dir", new.folder)
+        trilith("backup", "adopt", old.folder / node.directory, "--dir", new.folder)
     use_long_timeouts(new.folder, horizon_s=2, trash_s=0)
     with new:
         yield Restored(new, content, later, saved["revision"], saved_at)
@@ -187,10 +187,10 @@ def restored(short_folder: Path) -> Iterator[Restored]:
 @pytest.mark.guarantee
 def test_a_restored_cluster_has_all_that_was_acknowledged_before_the_snapshot(restored: Restored) -> None:
     site, http = restored.site, Http(restored.site.access())
-    found = json.loads(trilith("snapshot", "check", site.folder, "--json").stdout)
+    found = json.loads(trilith("backup", "check", site.folder, "--json").stdout)
     assert (found["missing"], found["thin"], found["silent"], found["objects"]) == (0, 0, [], [])
     assert found["chunks"] > 10
-    repaired = json.loads(trilith("snapshot", "check", site.folder, "--json", "--repair").stdout)
+    repaired = json.loads(trilith("backup", "check", site.folder, "--json", "--repair").stdout)
     # --repair also reports the replicas that were acknowledged late, after the snapshot
     assert (repaired["untold"], repaired["under_replicated"]) == (0, 0)
     restored.content.check(site)
@@ -211,14 +211,14 @@ def test_a_restored_cluster_accepts_writes_with_far_higher_revisions_and_can_be_
     version = http("PUT", "/buckets/versions/objects/new", b"newer").headers["x-version-id"]
     assert int(version[:16], 16) > restored.revision + (1 << 40)
     assert site.status()["state"] == "ok"
-    saved = json.loads(trilith("snapshot", "save", site.folder / "file", "--dir", site.folder, "--json").stdout)
+    saved = json.loads(trilith("backup", "add", site.folder / "file", "--dir", site.folder, "--json").stdout)
     assert saved["revision"] > restored.revision
 
 
 def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Restored) -> None:
     """The chunks written after the snapshot are orphans. They are deleted once the cluster is resumed."""
     site, disks = restored.site, restored.site.folder.parent / "o"
-    referenced: int = json.loads(trilith("snapshot", "check", site.folder, "--json").stdout)["chunks"]
+    referenced: int = json.loads(trilith("backup", "check", site.folder, "--json").stdout)["chunks"]
 
     def orphans_deleted() -> bool:
         # a write advances the state time, and with it the horizon; this object is inline and has no chunk
@@ -252,7 +252,7 @@ def test_check_names_the_objects_that_lost_all_replicas(restored: Restored) -> N
     data = files[0].read_bytes()
     for file in files:
         file.unlink()
-    check = ("snapshot", "check", site.folder)
+    check = ("backup", "check", site.folder)
     found = json.loads(trilith(*check, "--json", "--repair", code=CommandExit.INCOMPLETE).stdout)
     assert [(one["bucket"], one["key"], one["version_id"], one["missing"]) for one in found["objects"]] == [
         ("default", "one-chunk", "null", 1)

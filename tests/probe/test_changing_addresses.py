@@ -38,7 +38,7 @@ class Client:
         public = ("--address", first.address, "--public-url", f"https://{first.address}:9000")
         first.init("--members", "1", "--chunkds", "3", *(() if grown else public))
         first.up()
-        with first.invitation("node", "invite", "--count", len(others), *(public if grown else ())) as token:
+        with first.invitation("host", "add", "--count", len(others), *(public if grown else ())) as token:
             for server in others:
                 join(token, server, options=())
         first.wait_ok()

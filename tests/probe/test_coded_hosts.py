@@ -62,21 +62,21 @@ def test_writes_go_on_without_a_zone_and_take_the_usual_space_after_its_return(f
         cluster.run_command("bucket", "set", "default", "--coded", "2+1", "--dir", str(folder))
         objects.put("before", 2, 3 * MIB)
         objects.wait_for_space()
-        cluster.run_command("node", "stop", "chunk-1", "--dir", str(folder))
+        cluster.run_command("process", "stop", "chunk-1", "--dir", str(folder))
         objects.put("without", 2, 3 * MIB)
         objects.assert_readable()
         assert objects.space() > SPACE_MAX
-        cluster.run_command("node", "start", "chunk-1", "--dir", str(folder))
+        cluster.run_command("process", "start", "chunk-1", "--dir", str(folder))
         objects.wait_for_space()
-        cluster.run_command("node", "stop", "chunk-2", "--dir", str(folder))
+        cluster.run_command("process", "stop", "chunk-2", "--dir", str(folder))
         objects.assert_readable()
 
 
 @contextmanager
 def stopped(server, name):
-    server.run("node", "stop", name)
+    server.run("process", "stop", name)
     yield
-    server.run("node", "start", name)
+    server.run("process", "start", name)
 
 
 def coded_hosts(site):
@@ -121,7 +121,7 @@ def test_a_seventh_disk_gets_its_share_of_four_plus_two(site):
     site.wait_ok()
     objects.wait_for_space()
     before = objects.files().keys()
-    site.run("node", "add", "chunk-7")
+    site.run("disk", "add", "--name", "chunk-7")
     wait(settled, timeout_s=180)
     moved = objects.files().keys() - before
     assert {file.disk.name for file in moved} == {"chunk-7"}

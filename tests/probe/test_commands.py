@@ -50,16 +50,16 @@ def test_status_names_every_process_and_the_leader(cluster: LocalCluster) -> Non
 
 
 def test_single_nodes_are_restarted_while_the_cluster_serves(cluster: LocalCluster) -> None:
-    trilith("node", "stop", "chunk-1")
+    trilith("process", "stop", "chunk-1")
     assert "chunk-1    stopped" in trilith("status", code=None).stdout
-    assert "WouldStopWrites" in trilith("node", "stop", "chunk-2", code=1).stderr
+    assert "WouldStopWrites" in trilith("process", "stop", "chunk-2", code=1).stderr
     trilith("put", "/etc/hostname", "default/meanwhile")
-    trilith("node", "start", "chunk-1")
-    trilith("node", "stop", "chunk-1")
+    trilith("process", "start", "chunk-1")
+    trilith("process", "stop", "chunk-1")
     [command] = [one["command"] for one in cluster.status()["findings"] if one["subject"] == "disks"]
     subprocess.run(shlex.split(command), check=True)
     for name in ("chunk-2", "meta-1", "meta-2", "steward-1", "api-1"):
-        trilith("node", "restart", name)
+        trilith("process", "restart", name)
         trilith("get", "default/meanwhile", "-")
     shown = trilith("status", "--json", code=None).stdout
     states = {process["state"] for process in json.loads(shown)["processes"]}
@@ -132,7 +132,7 @@ def test_buckets_can_have_the_names_of_api_paths(tmp_path: Path) -> None:
             "objects/y",
         ]
         trilith("stat", bucket)
-        trilith("versioning", bucket)
+        trilith("bucket", "show", bucket)
         trilith("uploads", "ls", bucket)
         trilith("rm", "-r", f"{bucket}/")
         trilith("rb", bucket)
@@ -141,8 +141,8 @@ def test_buckets_can_have_the_names_of_api_paths(tmp_path: Path) -> None:
 def test_versions_are_kept_listed_and_restored(cluster: LocalCluster, tmp_path: Path) -> None:
     file = tmp_path / "file"
     trilith("mb", "kept")
-    assert trilith("versioning", "kept").stdout == "versioning is off\n"
-    trilith("versioning", "kept", "enable")
+    assert "  versioning off\n" in trilith("bucket", "show", "kept").stdout
+    trilith("bucket", "set", "kept", "--versioning")
     for text in ("one", "two"):
         file.write_text(text)
         trilith("put", str(file), "kept/a")
@@ -150,19 +150,19 @@ def test_versions_are_kept_listed_and_restored(cluster: LocalCluster, tmp_path: 
     trilith("stat", "kept/a", code=3)
     marker, second, first = json.loads(trilith("ls", "--versions", "kept", "--json").stdout)["versions"]
     assert [marker["delete_marker"], second["size"], first["latest"]] == [True, 3, False]
-    assert trilith("get", "kept/a", "-", "--version", first["version_id"]).stdout == "one"
-    assert json.loads(trilith("stat", "kept/a", "--version", second["version_id"], "--json").stdout)["size"] == 3
-    trilith("get", "kept/a", str(file), "--version", marker["version_id"], code=1)
-    trilith("get", "kept/a", str(file), "--version", "0" * 16, code=3)
-    trilith("rm", "kept/a", "--version", marker["version_id"])
+    assert trilith("get", "kept/a", "-", "--version-id", first["version_id"]).stdout == "one"
+    assert json.loads(trilith("stat", "kept/a", "--version-id", second["version_id"], "--json").stdout)["size"] == 3
+    trilith("get", "kept/a", str(file), "--version-id", marker["version_id"], code=1)
+    trilith("get", "kept/a", str(file), "--version-id", "0" * 16, code=3)
+    trilith("rm", "kept/a", "--version-id", marker["version_id"])
     assert trilith("get", "kept/a", "-").stdout == "two"
-    trilith("cp", "kept/a", "kept/a", "--version", first["version_id"])
+    trilith("cp", "kept/a", "kept/a", "--version-id", first["version_id"])
     assert trilith("get", "kept/a", "-").stdout == "one"
     trilith("rb", "kept", code=1)
     http = Http(cluster.access())
     assert http("POST", "/buckets/kept/uploads?key=left").status == 201
     trilith("rb", "-r", "kept")
-    trilith("versioning", "kept", code=3)
+    trilith("bucket", "show", "kept", code=3)
 
 
 @pytest.mark.real_starts

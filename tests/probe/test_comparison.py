@@ -41,5 +41,5 @@ def test_a_wrong_store_is_refused_before_a_cluster_starts(
 ) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
     monkeypatch.delenv("AWS_PROFILE", raising=False)
-    done = CliRunner().invoke(main, ["bench", "--against", url, "--folder", str(tmp_path)])
+    done = CliRunner().invoke(main, ["measure", "bench", "--against", url, "--folder", str(tmp_path)])
     assert (done.exit_code != 0, code in done.output) == (True, True), done.output

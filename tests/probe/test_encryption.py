@@ -65,7 +65,7 @@ def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
         send_key_in_failing_requests(http, roles.access())
         for key, data in (("inline", CONTROL), ("chunk", CONTROL * 500)):
             assert http("PUT", f"/objects/{key}", data).status == 201
-        trilith("snapshot", "save", backup, "--dir", folder)
+        trilith("backup", "add", backup, "--dir", folder)
         (folder / "cluster.key").rename(folder / "moved")
         assert json.loads(trilith("check", "--read", "--json", "--dir", folder).stdout)["read"]["corrupt"] == 0
         (folder / "moved").rename(folder / "cluster.key")

@@ -19,7 +19,7 @@ READY = "Trilith is ready.\n"
 
 def autojoin(site, server, listed, declarations):
     files = ("--secret-file", site.mode.root / "secret", "--apply", declarations)
-    return server.begin("host", server.folder, "--hosts", ",".join(one.address for one in listed), *files)
+    return server.begin("autojoin", server.folder, "--hosts", ",".join(one.address for one in listed), *files)
 
 
 def have_joined(servers):

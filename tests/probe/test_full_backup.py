@@ -157,7 +157,7 @@ def use_keys(monkeypatch, access):
 def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is_killed(site, tmp_path, monkeypatch):
     one, two, three, four = site.hosts(4)
     root = start(one, "--address", one.address)
-    with one.invitation("node", "invite", "--hosts", "2") as token:
+    with one.invitation("host", "add", "--count", "2") as token:
         join(token, two, three)
     with s3_at(one, root) as s3, minio(tmp_path) as store:
         (secret := tmp_path / "secret").write_text(store.secret_key)
@@ -213,7 +213,7 @@ def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
     four.lose()
     options = ("--address", one.address, "--hosts-first", f"--cluster-key-file={four.folder}/cluster.key")
     stopped = trilith("backup", "restore", tmp_path, one.folder, *options, server=one, code=8)
-    with one.invitation("node", "invite", "--hosts", "2") as token:
+    with one.invitation("host", "add", "--count", "2") as token:
         join(token, two, three)
     trilith(*stopped.stderr.rpartition("To continue it, run: trilith")[2].split(), server=one)
     one.run("check")

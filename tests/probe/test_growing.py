@@ -89,7 +89,7 @@ def start_released(site, server):
     unpack("cluster-2", server.folder)
     site.mode.configure(server.folder, {}, {})
     server.up("--port", "9000")
-    assert "trilith level --raise" in server.run("node", "invite", "--listen", server.address, code=None).stderr
+    assert "trilith level --raise" in server.run("host", "add", "--address", server.address, code=None).stderr
     server.run("level", "--raise", "3")
 
 
@@ -123,7 +123,7 @@ def test_a_cluster_on_one_machine_grows_under_writes(site, start):
     before, client, data, stored = one.pids(), one.http, random_bytes(1_200_000), []
     with load_in_threads(write, pause_s=1) as rounds:
         wait(lambda: rounds[0] > 2)
-        invite = ("node", "invite", "--listen", one.address)
+        invite = ("host", "add", "--address", one.address)
         with one.invitation(*invite, is_used=False):
             pass
         with one.invitation(*invite) as token:

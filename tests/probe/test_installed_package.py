@@ -162,7 +162,7 @@ def test_a_cluster_runs_beside_other_packages_with_the_same_names(installed):
         run(installed, "trilith", "up", "--detach", "--port", "0", "--admin-port", "0", **project_first)
         run(installed, "trilith", "put", "file", "default", **project_first)
         assert run(installed, "trilith", "get", "default/file", "-", **project_first) == "stored\n"
-        assert "chunk-3" in run(installed, "trilith", "node", "list", **project_first)
+        assert "chunk-3" in run(installed, "trilith", "disk", "list", **project_first)
     finally:
         run(installed, "trilith", "down", **project_first)
 

@@ -15,9 +15,9 @@ pytestmark = pytest.mark.probe
 def hosts(site):
     """Three hosts that have become a cluster by five commands."""
     one, two, three = site.hosts(3)
-    one.init("--listen", one.address)
+    one.init("--address", one.address)
     one.up()
-    with one.invitation("node", "invite", "--hosts", "2") as token:
+    with one.invitation("host", "add", "--count", "2") as token:
         join(token, two, three)
     return site.servers
 
@@ -68,12 +68,12 @@ def test_the_status_names_the_host_of_each_process_also_of_a_stopped_one_and_wha
     names = sorted(name for name in three.pids() if name.startswith(("api-", "steward-")))
     assert len(names) == 2
     for name in reversed(names):  # the API last, because `process stop` asks it
-        three.run("node", "stop", name)
+        three.run("process", "stop", name)
     there = f"--dir {three.folder}` on {three.address}"
     reasons = [f"{name} is down; run `trilith process restart {name} {there}" for name in names]
     wait(one.status, lambda found: found["reasons"] == reasons)
     for name in names:
-        three.run("node", "start", name)
+        three.run("process", "start", name)
     one.wait_ok()
 
 
@@ -109,11 +109,11 @@ def test_a_host_is_added_and_another_one_replaces_the_lost_one(site, hosts, tmp_
     data = site.file("data", random_bytes(300_000))
     two.lose()
     one.run("put", data, "default/kept")
-    with one.invitation("node", "invite") as token:
+    with one.invitation("host", "add") as token:
         join(token, four)
     assert four.address not in four.members().values()
 
-    with one.invitation("node", "invite", "--replace", two.address) as token:
+    with one.invitation("host", "replace", two.address) as token:
         joining = five.begin("join", token, five.folder, "--apis=1")
         wait(lambda: any(five.folder.glob("*.replacing")) or joining.process.poll() is not None, pause_s=0.02)
         assert joining.process.poll() is None
@@ -121,7 +121,7 @@ def test_a_host_is_added_and_another_one_replaces_the_lost_one(site, hosts, tmp_
         join(token, five)
     assert sorted(five.members().values()) == addresses(one, three, five)
     five.wait_ok()
-    disks = json.loads(five.run("node", "list", "--json").stdout)
+    disks = json.loads(five.run("disk", "list", "--json").stdout)
     assert sorted(disk["zone"] for disk in disks) == addresses(one, three, four, five)
     five.run("get", "default/kept", tmp_path / "read")
     assert (tmp_path / "read").read_bytes() == data.read_bytes()

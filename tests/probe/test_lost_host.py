@@ -54,16 +54,16 @@ def test_an_added_disk_has_the_zone_of_its_host_and_the_steward_spreads_the_repl
         return len(set.intersection(*chunks(two)))
 
     (one, two, _), numbers = six_disks(site), count()
-    zones = {disk["name"]: disk["zone"] for disk in json.loads(one.run("node", "list", "--json").stdout)}
+    zones = {disk["name"]: disk["zone"] for disk in json.loads(one.run("disk", "list", "--json").stdout)}
     for server in site.servers:
         assert [zones[node.name] for node in disks(server)] == [server.address] * 2
         assert all(9010 <= parse_address(node.listen).port <= 9029 for node in disks(server))
 
     # The new weight stays, so the steward sees a change of the disks even if it has missed the wrong zone.
-    two.run("node", "set", "chunk-5", "--zone", "rack-5", "--weight", "120")
+    two.run("disk", "set", "chunk-5", "--zone", "rack-5", "--weight", "120")
     wait(write_and_count_on_host_2_twice, lambda twice: twice >= 5, pause_s=0.2)
     assert lacking()
-    two.run("node", "set", "chunk-5", "--zone", two.address)
+    two.run("disk", "set", "chunk-5", "--zone", two.address)
     wait(lacking, lambda found: not found, timeout_s=180)
 
 

@@ -44,7 +44,7 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
             assert cluster.send_signal("meta-2")
             [port] = free_loopback_ports(1)
             moved = f"tcp:127.0.0.1:{port}"
-            cluster.run_command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
+            cluster.run_command("member", "replace", "meta-2", "--socket", moved, "--yes", *folder)
             cluster.run_command("member", "move-leader", "meta-2", *folder)
             block_until(lambda: len(stored) > 10, logs=cluster.log_tails)
         block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)

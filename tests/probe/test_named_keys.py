@@ -29,7 +29,7 @@ def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(s
         report = trilith("check", *here, code=CommandExit.INCOMPLETE).stdout
         assert "default/gone version null: unreadable, because its key gone was removed" in report
 
-        trilith("snapshot", "save", backup, *here)
+        trilith("backup", "add", backup, *here)
         shutil.copy(folder / "cluster.key", old_key)
         old_hash = trilith("cluster-key", "list", *here).stdout.split()[0]
         trilith("cluster-key", "rotate", *here)
@@ -38,20 +38,20 @@ def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(s
         assert "done: all its objects use version 2" in trilith("kms", "rotate", "pay", *here).stdout
         assert Http(site.access()).s3("GET", "/default/pay").body == DATA
 
-        assert f"1 key, encrypted with the cluster key {old_hash}" in trilith("snapshot", "verify", backup).stdout
+        assert f"1 key, encrypted with the cluster key {old_hash}" in trilith("backup", "verify", backup).stdout
         for key, opens in ((old_key, True), (new_key, False)):
-            done = trilith("snapshot", "verify", backup, "--cluster-key-file", key, "--json", code=None)
+            done = trilith("backup", "verify", backup, "--cluster-key-file", key, "--json", code=None)
             assert (done.returncode, "NoClusterKey" in done.stderr) == ((0, False) if opens else (8, True))
             found = json.loads(done.stdout)
             assert found["named_keys"] == [{"name": "pay", "cluster_keys": [old_hash], "opens": opens}]
         for more in ((), ("--cluster-key-file", str(new_key))):
-            done = trilith("snapshot", "restore", backup, restored, *more, code=None)
+            done = trilith("backup", "restore", backup, restored, *more, code=None)
             assert (done.returncode, f"need the cluster key {old_hash}" in done.stderr) == (1, True)
             assert not (restored / "cluster.toml").exists()
             assert not (restored / "cluster.key").exists()
-        lost = trilith("snapshot", "restore", backup, short_folder / "l", "--lose-encrypted")
+        lost = trilith("backup", "restore", backup, short_folder / "l", "--lose-encrypted")
         assert "lost: the objects encrypted with the named keys pay" in lost.stderr
         ports = ("--port", 0, "--admin-port", 0, "--members", 1, "--chunkds", 1)
-        trilith("snapshot", "restore", backup, restored, "--cluster-key-file", old_key, *ports)
+        trilith("backup", "restore", backup, restored, "--cluster-key-file", old_key, *ports)
     with LocalCluster(restored) as site:
         assert Http(site.access()).s3("GET", "/default/pay").body == DATA

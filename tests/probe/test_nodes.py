@@ -32,9 +32,9 @@ SIZE = 100_000
 class Nodes(LocalCluster):
     """A cluster whose nodes change."""
 
-    def node(self, *arguments: str, check: bool = True) -> str:
-        """Run `trilith node ...`; returns what it prints."""
-        done = self.run_command("node", *arguments, "--dir", str(self.folder), check=False)
+    def disk(self, *arguments: str, check: bool = True) -> str:
+        """Run `trilith disk ...`; returns what it prints."""
+        done = self.run_command("disk", *arguments, "--dir", str(self.folder), check=False)
         assert (done.returncode == 0) == check, done
         return done.stdout if check else done.stderr
 
@@ -121,9 +121,9 @@ def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> No
     with Nodes(folder, "--transport", transport) as cluster:
         with writing(cluster, "a") as stored:
             assert "trilith disk add" in cluster.run_command("up", str(folder), "--chunkds", "4", check=False).stderr
-            assert "chunk-4 would use" in cluster.node("add", "--plan")
-            assert "chunk-4 is part of the cluster" in cluster.node("add")
-            assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
+            assert "chunk-4 would use" in cluster.disk("add", "--plan")
+            assert "chunk-4 is part of the cluster" in cluster.disk("add")
+            assert "chunk-5 is part of the cluster" in cluster.disk("add", "--name", "chunk-5", "--zone", "far")
             cluster.wait_for_nodes(5)
             for name in ("chunk-4", "chunk-5"):
                 block_until(lambda name=name: replicas_on(folder / name), logs=cluster.log_tails)  # type: ignore[misc]
@@ -145,17 +145,17 @@ def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
         cluster.run_command("up", str(folder), "--detach", "--port", "0", "--admin-port", "0", "--chunkds", "5")
         cluster.wait_for_nodes(5)
 
-        assert "NotDrained" in cluster.node("remove", "chunk-2", check=False)
-        assert "chunk-2 is being drained" in cluster.node("drain", "chunk-2")
-        block_until(lambda: "drained: it can be removed" in cluster.node("list"), timeout_s=300, logs=cluster.log_tails)
+        assert "NotDrained" in cluster.disk("remove", "chunk-2", check=False)
+        assert "chunk-2 is being drained" in cluster.disk("drain", "chunk-2")
+        block_until(lambda: "drained: it can be removed" in cluster.disk("list"), timeout_s=300, logs=cluster.log_tails)
         with writing(cluster, "b") as more:
-            assert "chunk-2 was removed" in cluster.node("remove", "chunk-2")
+            assert "chunk-2 was removed" in cluster.disk("remove", "chunk-2")
             cluster.wait_for_nodes(4)
             remove_in_use(folder / "chunk-3")
             block_until(lambda: cluster.pid("chunk-3") is None, logs=cluster.log_tails)
-            assert "chunk-3 was removed" in cluster.node("remove", "chunk-3")
+            assert "chunk-3 was removed" in cluster.disk("remove", "chunk-3")
             cluster.wait_for_nodes(3)
-            assert "chunk-2 is part of the cluster" in cluster.node("add", "chunk-2")
+            assert "chunk-2 is part of the cluster" in cluster.disk("add", "--name", "chunk-2")
             cluster.wait_for_nodes(4)
         assert [node.name for node in cluster.config.chunkd] == ["chunk-1", "chunk-4", "chunk-5", "chunk-2"]
         check(cluster, stored | more)
@@ -164,11 +164,11 @@ def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
 def test_a_node_is_set_up_on_a_host_without_other_keys_and_registered_from_another(folder: Path) -> None:
     host = Nodes(folder.with_name("host"))
     with Nodes(folder, "--members", "1", "--chunkds", "2", "--transport", "tcp") as cluster:
-        cluster.node("cert", "chunk-9", "--new")
+        cluster.run_command("process", "cert", "chunk-9", "--new", "--dir", str(cluster.folder))
         (host.folder / "tls").mkdir(parents=True, mode=0o700)
         for name in ("cluster.toml", "tls/ca.pem", "tls/chunk-9.pem", "tls/chunk-9.key"):
             shutil.copy(folder / name, host.folder / name)
-        *_, register = host.node("add", "chunk-9", "--zone", "far").partition("trilith ")
+        *_, register = host.disk("add", "--name", "chunk-9", "--zone", "far").partition("trilith ")
         line = role_command("chunkd", host.folder / "cluster.toml", "chunk-9")
         with subprocess.Popen(line, stderr=subprocess.DEVNULL) as daemon:
             try:
@@ -184,15 +184,15 @@ def test_a_node_is_set_up_on_a_host_without_other_keys_and_registered_from_anoth
 def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path) -> None:
     with Nodes(folder, "--members", "1") as cluster:
         http = Http(cluster.access())
-        assert "CapacityTooSmall" in cluster.node("set", "chunk-1", "--capacity", "1M", check=False)
-        assert "capacity of 300.0 MiB" in cluster.node("set", "chunk-1", "--capacity", "300M")
+        assert "CapacityTooSmall" in cluster.disk("set", "chunk-1", "--capacity", "1M", check=False)
+        assert "capacity of 300.0 MiB" in cluster.disk("set", "chunk-1", "--capacity", "300M")
         block_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20, logs=cluster.log_tails)
 
-        assert "at risk: only 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
-        assert "CannotDrain" in cluster.node("set", "chunk-1", "--weight", "0", check=False)
-        cluster.node("set", "chunk-1", "--weight", "0", "--force")
+        assert "at risk: only 2 other disks" in cluster.disk("set", "chunk-1", "--weight", "0", "--plan")
+        assert "CannotDrain" in cluster.disk("set", "chunk-1", "--weight", "0", check=False)
+        cluster.disk("set", "chunk-1", "--weight", "0", "--force")
         assert cluster.status()["state"] == "degraded"
-        cluster.node("drain", "chunk-2", "--force")
+        cluster.disk("drain", "chunk-2", "--force")
         assert cluster.status()["state"] == "unavailable"
         block_until(lambda: http("PUT", "/objects/a", random_bytes(SIZE)).status == 503, logs=cluster.log_tails)
         block_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503, logs=cluster.log_tails)

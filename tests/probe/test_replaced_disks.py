@@ -102,7 +102,7 @@ def test_replacing_all_disks_one_after_another_loses_nothing(site: LocalCluster)
             assert done.returncode == 0, done
             assert f"{name} is on disk" in done.stdout
             wait_for(site, "ok")
-        checked = site.run_command("snapshot", "check", str(site.folder))
+        checked = site.run_command("backup", "check", str(site.folder))
         assert "fewer replicas" not in checked.stderr
         trilith("status", site.folder)
         check_objects(site)
@@ -149,6 +149,6 @@ def test_a_returned_old_disk_is_used_only_after_the_operator_accepts_it(site: Lo
     done = run_proposed(daemon["reason"])
     assert done.returncode == 0, done
     wait_for(site, "ok")
-    checked = site.run_command("snapshot", "check", str(site.folder))
+    checked = site.run_command("backup", "check", str(site.folder))
     assert "fewer replicas" not in checked.stderr
     check_objects(site)

@@ -81,7 +81,7 @@ def versioned_bucket(access):
 
 def add_target(cluster, name, port, access, *options):
     url = f"s3+http://127.0.0.1:{port}/data"
-    line = ("target", "add", name, url, "--user", access.access_key, "--secret-file", "-", *options)
+    line = ("target", "add", name, url, "--login", access.access_key, "--password-file", "-", *options)
     run(cluster, *line, input=access.secret_key)
 
 
@@ -138,7 +138,7 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
         for (name, access), link in zip(stores.items(), links, strict=True):
             add_target(first, name, link.server_address[1], access)
             run(first, "target", "test", name)
-            run(first, "replicate", "data", name)
+            run(first, "replication", "add", "data", name)
 
         def allow(size):
             for link in links:
@@ -161,7 +161,7 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
         finally:
             first.send_signal("steward-1", signal.SIGCONT)
 
-        shown = json.loads(run(first, "replicate", "data", "--wait", "--json"))
+        shown = json.loads(run(first, "replication", "list", "data", "--wait", "--json"))
         assert [(one["waiting"], one["error"]) for one in shown["links"]] == [(0, "")] * 2
         expected = history(s3)
         assert len(expected[0]) == 124
@@ -181,10 +181,10 @@ def test_other_stores_end_on_the_current_objects(folder, start):
             add_target(first, "other", access.endpoint.rpartition(":")[2], access, "--region", region)
             if start is other_stores.garage:
                 run(first, "target", "set", "other", "--allow-loss", "tags")
-            run(first, "replicate", "data", "other")
+            run(first, "replication", "add", "data", "other")
             write(s3, Random(2), 20)
             Http(first.access())("PUT", "/buckets/data/objects/plain", b"without a checksum")
-            run(first, "replicate", "data", "--wait")
+            run(first, "replication", "list", "data", "--wait")
             listed = other.get_xml("/data", {"list-type": "2"}).all("Contents")
             copies = {node.value("Key"): node.value("ETag") for node in listed}
         assert copies == {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}

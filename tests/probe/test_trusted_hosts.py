@@ -56,7 +56,7 @@ def start_the_register(one, two, three):
     refused = two.run("cluster-key", "rotate", code=None)
     assert f"OtherHosts: other hosts ({one.address}, {three.address})" in refused.stderr
     disk = load(three.folder / FILE_NAME).chunkd[0].name
-    three.run("node", "stop", disk, "--force")  # the level needs all members
+    three.run("process", "stop", disk, "--force")  # the level needs all members
     two.run("level", "--raise")
     three.down()
     wait(lambda: notes(one), lambda found: "not locked out until the keys of" in found and disk in found)
@@ -66,14 +66,14 @@ def start_the_register(one, two, three):
     files = [server.folder / "tls/ca.key" for server in (one, two, three)]
     wait(lambda: len({file.read_bytes() for file in files}) == 1, retried=(FileNotFoundError,))
 
-    three.run("node", "cert", disk, "--renew")
-    three.run("node", "add", "--directory", three.folder / "second")
+    three.run("process", "cert", disk, "--renew")
+    three.run("disk", "add", three.folder / "second")
     one.wait_ok()
 
 
 def replace_the_first_host(one, two, four):
     one.lose()
-    with two.invitation("node", "invite", "--replace", one.address) as token:
+    with two.invitation("host", "replace", one.address) as token:
         join(token, four)
     four.wait_ok(timeout_s=180)
 

@@ -254,9 +254,9 @@ def test_nodes_accept_only_tls_over_tcp_and_apis_share_their_ports(short_folder:
         assert json.loads(cluster.run_command("stat", "default/x", "--json", "--dir", str(cluster.folder)).stdout)[
             "size"
         ]
-        assert "there already" in cluster.run_command("node", "cert", "meta-1", "--dir", str(cluster.folder)).stdout
-        assert "cluster.key" in cluster.run_command("node", "cert", "api-1", "--dir", str(cluster.folder)).stdout
-        unknown = cluster.run_command("node", "cert", "meta-9", "--dir", str(cluster.folder), check=False)
+        assert "there already" in cluster.run_command("process", "cert", "meta-1", "--dir", str(cluster.folder)).stdout
+        assert "cluster.key" in cluster.run_command("process", "cert", "api-1", "--dir", str(cluster.folder)).stdout
+        unknown = cluster.run_command("process", "cert", "meta-9", "--dir", str(cluster.folder), check=False)
         assert (unknown.returncode, "UnknownNode" in unknown.stderr) == (1, True)
 
 
@@ -264,8 +264,8 @@ def test_a_refused_start_creates_no_cluster(tmp_path: Path) -> None:
     folder = tmp_path / "c"
     [number] = free_loopback_ports(1)
     for options, code in (
-        (["--listen", "0.0.0.0"], "InsecureListen"),
-        (["--port", str(number), "--admin-port", "0", "--listen", "nowhere.invalid"], "InsecureListen"),
+        (["--s3-listen", "0.0.0.0"], "InsecureListen"),
+        (["--port", str(number), "--admin-port", "0", "--s3-listen", "nowhere.invalid"], "InsecureListen"),
     ):
         done = subprocess.run([*TRILITH, "up", str(folder), *options], capture_output=True, text=True, check=False)
         assert done.returncode == 1

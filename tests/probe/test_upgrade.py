@@ -348,7 +348,7 @@ def check_owners(cluster: LocalCluster) -> None:
 
 def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_level(upgraded: LocalCluster) -> None:
     folder = str(upgraded.folder)
-    replace = ("node", "replace", "chunk-1", "--dir", folder)
+    replace = ("disk", "replace", "chunk-1", "--dir", folder)
     shutil.rmtree(upgraded.folder / "chunk-1")
     upgraded.send_signal("chunk-1")
     refused = upgraded.run_command(*replace, check=False)
@@ -357,7 +357,7 @@ def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_l
     assert (refused.returncode, "`trilith level --raise`" in refused.stderr) == (CommandExit.REFUSED, True), refused
     upgraded.run_command("level", "--raise", "--dir", folder)
     assert "chunk-1 is on disk" in upgraded.run_command(*replace, "--lose-chunks").stdout
-    lost = upgraded.run_command("snapshot", "check", folder, "--repair", "--json", check=False)
+    lost = upgraded.run_command("backup", "check", folder, "--repair", "--json", check=False)
     assert lost.returncode == CommandExit.INCOMPLETE
     missing = json.loads(lost.stdout)["missing"]
     status = upgraded.run_command("status", folder, check=False)

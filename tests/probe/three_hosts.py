@@ -20,10 +20,10 @@ def disks(server):
 def add_disk(first, server, name):
     """Add a disk without options. The first host issues its certificate."""
     if server is not first:
-        first.run("node", "cert", name, "--new")
+        first.run("process", "cert", name, "--new")
         for file in (first.folder / "tls").glob(f"{name}.*"):
             shutil.copy(file, server.folder / "tls")
-    server.run("node", "add", name)
+    server.run("disk", "add", "--name", name)
 
 
 def six_disks(site, timings=None):

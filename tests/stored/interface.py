@@ -1,9 +1,8 @@
 """Reads the public interface from the program in this checkout, to compare it with that of a release or to record it.
 
-    .venv/bin/python -m tests.stored.interface > tests/stored/interface-N.json
+    .venv/bin/python -m tests.stored.interface > tests/stored/interface.json
 
-`interface-1.json` describes commit 4288a60 and has only some of the sections. This module wrote the others, each with
-the program of its release (`releases.py`). Before you record a release, add its new routes to `routes.py`.
+`interface.json` describes the latest release. Before you record a release, add its new routes to `routes.py`.
 """
 
 import contextlib
@@ -25,8 +24,7 @@ from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.cli.commands import LEGACY_COMMANDS
-from api.cli.grammar import RenamedOption
+from api.cli.commands import SHORT_COMMANDS
 from api.cli.main import main
 from api.protocols.iam.protocol import responses as iam_responses
 from api.protocols.rest import errors as rest_errors
@@ -44,34 +42,26 @@ from tests.stored.routes import STEPS
 ROOT = Path(__file__).parents[2]
 ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
-_PREVIOUS_FLAGS = ("--anew", "--elsewhere")
-"""Names that a command may accept without listing them."""
-
 _OTHER_KINDS = {"(unavailable)": Unavailable, "(outcome unknown)": OutcomeUnknown, "(corrupt)": Corrupt}
 
 
 def commands(command: click.Command = main, name: str = "") -> Iterator[tuple[str, click.Command]]:
-    """This command and all below it with their names, including hidden commands and aliases."""
+    """This command and all below it with their names, including short names and synonyms."""
     context = command.make_context(name, [], resilient_parsing=True)
     command = context.command
     yield name, command
     if not isinstance(command, click.Group):
         return
-    unlisted = LEGACY_COMMANDS if command is main else getattr(command, "hidden_names", list)()
+    unlisted = SHORT_COMMANDS if command is main else getattr(command, "synonyms", ())
     for inner in sorted({*command.list_commands(context), *unlisted}):
         if (found := command.get_command(context, inner)) is not None:
             yield from commands(found, f"{name} {inner}".strip())
-    if command is main:  # without a verb, `host` takes options
-        yield "host", command.resolve_command(context, ["host", "--hosts", "a"])[1]
 
 
 def flags(command: click.Command) -> list[str]:
     """The flags that a command accepts, and the environment variables that replace them as `$NAME`."""
     options = [option for option in command.params if isinstance(option, click.Option)]
     names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
-    names |= {option.old_name for option in options if isinstance(option, RenamedOption)}
-    normalize = command.context_settings.get("token_normalize_func", str)
-    names |= {flag for flag in _PREVIOUS_FLAGS if f"--{normalize(flag.removeprefix('--'))}" in names}
     return sorted(names | {f"${option.envvar}" for option in options if option.envvar})
 
 

@@ -33,7 +33,7 @@ RELEASES = (
     Release("dc667c001752021f2c68dad6c146a2cbc1fe653e", "0.3.0", 5),
     Release("1619e5d60b80533928f9e5cff2fff6455b623565", "0.4.0", 6),
 )
-"""The oldest first. Release number N has `interface-N.json` and `cluster-N.tar.xz` in this folder."""
+"""The oldest first. Release number N has `cluster-N.tar.xz` in this folder."""
 
 
 def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None:

@@ -1,6 +1,6 @@
 """One request for each route of both ports, with the response that only the route's handler gives.
 
-The requests of a list depend on each other and are sent in order. A route is written as in `interface-*.json`, where
+The requests of a list depend on each other and are sent in order. A route is written as in `interface.json`, where
 `b` stands for a bucket, `k` for a key, `j` for a job, `l` for a link, `n` for another name, and `u` for an upload or a
 user.
 """

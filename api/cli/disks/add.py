@@ -7,7 +7,6 @@ from typing import Any
 import click
 
 from api.cli.disks.change import WEIGHT_RANGE
-from api.cli.grammar import RenamedOption, command_variant
 from api.cli.local.host_options import discard_newer_option
 from api.cli.options import dir_option, load_cluster_config, plan_option
 from api.cli.printer import Printer, pass_printer
@@ -17,9 +16,17 @@ from api.host.admin.layout import adapt_to_replaced_drive
 from api.host.admin.replace_disk import replace_disk
 
 
-@click.command(short_help="Add a chunk daemon on this host.")
-@click.argument("name", required=False)
-@click.option("--directory", help="Directory for the disk's chunks (default: NAME, next to cluster.toml).")
+def _parse_disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and "/" not in text and not Path(text).is_dir():
+        raise click.BadParameter(
+            f"the directory {text!r} does not exist; write ./{text} to create it, or --name {text} to name the disk"
+        )
+    return text and os.path.abspath(text)
+
+
+@click.command()
+@click.argument("directory", required=False, metavar="[FOLDER]", callback=_parse_disk_folder)
+@click.option("--name", help="Name of the disk (default: the next free chunk-N).")
 @click.option("--zone", help="Failure zone of the disk (default: this host's zone; on a single machine, a new zone).")
 @click.option(
     "--weight", type=WEIGHT_RANGE, help="The disk's relative share of the chunks (default: proportional to its size)."
@@ -27,8 +34,6 @@ from api.host.admin.replace_disk import replace_disk
 @click.option(
     "--socket",
     "listen",
-    cls=RenamedOption,
-    old_name="--listen",
     metavar="SOCKET",
     help=(
         "Socket of the disk's process: tcp:HOST:PORT or unix:PATH (default: the same kind as this host's other disks)."
@@ -53,10 +58,12 @@ def add(
     printer: Printer,
     **given: Any,
 ) -> None:
-    """Add the chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
+    """Add a disk on this host, while the cluster runs.
 
-    If the cluster is not running on this host, the daemon joins at the next start. If the command is interrupted, run
-    it again.
+    FOLDER is an empty folder on the new drive, such as /mnt/disk-2. The default is a new folder in the cluster folder.
+    Data is rebalanced to the disk automatically. After a recovery, FOLDER may be a disk of the old cluster.
+
+    If the command is interrupted, run it again.
     """
     config, new = load_cluster_config(directory_option), NewDiskOptions(**given)
     if cancel and (new != NewDiskOptions() or remote or discard_newer):
@@ -71,36 +78,11 @@ def add(
         register_remote_disk(config, new, remote, printer, plan=plan)
 
 
-def _parse_disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    if text is not None and "/" not in text and not Path(text).is_dir():
-        raise click.BadParameter(
-            f"the directory {text!r} does not exist; write ./{text} to create it, or --name {text} to name the disk"
-        )
-    return text and os.path.abspath(text)
-
-
-add_disk = command_variant(
-    add,
-    """Add a disk on this host, while the cluster runs.
-
-    FOLDER is an empty folder on the new drive, such as /mnt/disk-2. The default is a new folder in the cluster folder.
-    Data is rebalanced to the disk automatically. After a recovery, FOLDER may be a disk of the old cluster.
-
-    If the command is interrupted, run it again.
-    """,
-    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_parse_disk_folder),
-    click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
-    *("zone", "weight", "listen", "remote", "cancel", "discard_newer", "plan"),
-)
-
-
 @click.command(short_help="Replace a lost disk with a new one that is mounted at the same path.")
 @click.argument("name")
 @dir_option()
 @click.option(
     "--disk-id",
-    cls=RenamedOption,
-    old_name="--disk",
     help="Id of the disk to replace, if several are registered under NAME.",
 )
 @click.option(

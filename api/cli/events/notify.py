@@ -18,7 +18,7 @@ from api.cli.events.targets import (
     target_api_path,
     target_credential_options,
 )
-from api.cli.grammar import CommandGroup, command_variant
+from api.cli.grammar import CommandGroup
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port, warn
 from api.cli.output import print_json, print_message
 from api.client.http import Client, decode
@@ -31,9 +31,22 @@ from cluster.errors import Refused, TrilithError
 _URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 
 
-@click.command()
+@click.group(cls=CommandGroup)
+def notification() -> None:
+    """Send the events of a bucket to a webhook or a broker."""
+
+
+@notification.command("list")
 @click.argument("bucket", type=BUCKET)
-@click.argument("place", metavar="[URL|TARGET]", type=TEXT, required=False)
+@uses_operator_port
+def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
+    """List the notification rules of BUCKET."""
+    _print_rules(bucket, decode(cluster.operator().call("GET", _rules_path(bucket)), RuleList), as_json=as_json)
+
+
+@notification.command()
+@click.argument("bucket", type=BUCKET)
+@click.argument("place", metavar="URL|TARGET", type=TEXT)
 @click.option(
     "--events",
     type=TEXT,
@@ -43,42 +56,52 @@ _URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 )
 @click.option("--prefix", type=TEXT, default="", help="Send events only for keys with this prefix.")
 @click.option("--suffix", type=TEXT, default="", help="Send events only for keys with this suffix.")
-@click.option("--remove", type=TEXT, metavar="ID", help="Remove the rule with this ID.")
 @target_credential_options
 @uses_operator_port
-def notify(
+def add(
     bucket: str,
-    place: str | None,
+    place: str,
     events: str,
     prefix: str,
     suffix: str,
-    remove: str | None,
     cluster: SelectedCluster,
     as_json: bool,
     **credentials: Any,
 ) -> None:
-    """Send the events of a bucket to a URL or a target.
+    """Send the events of BUCKET to a URL or a target.
 
-    For a new URL, the command creates a target and shows its signing secret only once. With only BUCKET, the command
-    lists the bucket's rules.
+    For a new URL, the command creates a target and shows its signing secret only once.
     """
-    if place is not None and remove is not None:
-        raise click.UsageError("--remove takes only the ID of a rule; do not give a URL or target")
-    path, added = f"/notifications/{quote(bucket, safe='')}", dict[str, Any]()
-    with cluster.operator() as client:
-        method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
-        found = decode(client.call(method, path, query=query), RuleList)
-        if place is not None:
-            types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))
-            entry, is_new = _find_or_create_target(client, place, credential_request_fields(**credentials))
-            rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
-            found = _add_notification_rule(client, path, rule, is_new=is_new)
-            added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
-            if not as_json:
-                print_signing_secret(entry)
-            warn(prefix_warning(prefix) or suffix_warning(suffix))
-            if entry.format != "minio":
-                _send_test_event(client, entry.name)
+    client, path = cluster.operator(), _rules_path(bucket)
+    client.call("GET", path).body()  # fails for a missing bucket before a target is created
+    types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))
+    entry, is_new = _find_or_create_target(client, place, credential_request_fields(**credentials))
+    rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
+    found = _add_notification_rule(client, path, rule, is_new=is_new)
+    if not as_json:
+        print_signing_secret(entry)
+    warn(prefix_warning(prefix) or suffix_warning(suffix))
+    if entry.format != "minio":
+        _send_test_event(client, entry.name)
+    _print_rules(bucket, found, as_json=as_json, target=entry.name, arn=entry.arn, signing_secret=entry.signing_secret)
+
+
+@notification.command()
+@click.argument("bucket", type=BUCKET)
+@click.argument("rule_id", metavar="ID", type=TEXT)
+@uses_operator_port
+def remove(bucket: str, rule_id: str, cluster: SelectedCluster, as_json: bool) -> None:
+    """Remove the rule ID of BUCKET."""
+    response = cluster.operator().call("DELETE", _rules_path(bucket), query={"id": rule_id})
+    _print_rules(bucket, decode(response, RuleList), as_json=as_json)
+
+
+def _rules_path(bucket: str) -> str:
+    return f"/notifications/{quote(bucket, safe='')}"
+
+
+def _print_rules(bucket: str, found: RuleList, *, as_json: bool, **added: str | None) -> None:
+    """Print the rules of a bucket. JSON also has those fields of `added` that have a value."""
     if as_json:
         print_json({name: value for name, value in added.items() if value} | {"rules": found.rules})
         return
@@ -88,32 +111,6 @@ def notify(
         click.echo(escape_for_terminal(f"{one.id}: {', '.join(named)}{keys} -> {one.target}"))
     if not found.rules:
         click.echo(f"{escape_for_terminal(bucket)} sends no notifications")
-
-
-_OPTIONS_EXCLUDED_FROM_ADD = ("remove", "directory", "endpoint", "as_json")
-notification = CommandGroup(
-    help="Send the events of a bucket to a webhook or a broker.",
-    commands={
-        "list": command_variant(notify, "List the notification rules of BUCKET.", "bucket"),
-        "add": command_variant(
-            notify,
-            """Send the events of BUCKET to a URL or a target.
-
-            For a new URL, the command creates a target and shows its signing secret only once.
-            """,
-            "bucket",
-            click.Argument(["place"], metavar="URL|TARGET", type=TEXT),
-            *(
-                each
-                for each in notify.params
-                if isinstance(each, click.Option) and each.name not in _OPTIONS_EXCLUDED_FROM_ADD
-            ),
-        ),
-        "remove": command_variant(
-            notify, "Remove the rule ID of BUCKET.", "bucket", click.Argument(["remove"], metavar="ID", type=TEXT)
-        ),
-    },
-)
 
 
 def _find_or_create_target(client: Client, name_or_url: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, TEXT, SelectedCluster, SizeType, uses_operator_port
 from api.cli.output import print_json, print_message
@@ -50,16 +50,12 @@ def target_credential_options[**P, R](function: Callable[P, R]) -> Callable[P, R
         click.option(
             "--password-file",
             "secret_file",
-            cls=RenamedOption,
-            old_name="--secret-file",
             metavar="FILE",
             help=f"File with the target's password, secret key or token; - for standard input (or {_SECRET_VARIABLE}).",
         ),
         click.option(
             "--login",
             "user",
-            cls=RenamedOption,
-            old_name="--user",
             type=TEXT,
             help="User name or access key for signing in to the target.",
         ),

@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import pop_public_access_options, public_access_options
 from api.cli.options import DurationType, dir_option, load_cluster_config
 from api.cli.output import print_message
@@ -27,15 +26,11 @@ from cluster.local.sudo import readable_input_path
 @click.option(
     "--count",
     "hosts",
-    cls=RenamedOption,
-    old_name="--hosts",
     type=click.IntRange(1, 64),
     help="Number of hosts that may join (default 1; with --address, enough to reach three hosts).",
 )
 @click.option(
     "--address",
-    cls=RenamedOption,
-    old_name="--listen",
     help="Address at which other hosts reach this host. Needed if the cluster has run on one machine so far.",
 )
 @click.option(
@@ -45,7 +40,6 @@ from cluster.local.sudo import readable_input_path
 )
 @public_access_options
 @click.option("--expires", type=DurationType(), default="1h", help="How long the invitation is valid (default 1h).")
-@click.option("--replace", metavar="HOST", hidden=True)
 @click.option(
     "--secret-file",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -60,7 +54,6 @@ def invite(
     address: str | None,
     members: str | None,
     expires: int,
-    replace: str | None,
     secret_file: Path | None,
     directory: str | None,
     **public: Any,
@@ -70,8 +63,6 @@ def invite(
     Run this on any host of the running cluster. Keep the printed token secret. If the command is interrupted, run it
     again.
     """
-    if replace is not None and hosts not in (None, 1):
-        raise click.UsageError("--replace invites exactly one host, so --count must be 1")
     access, config = pop_public_access_options(public), load_cluster_config(directory)
     secret_file = readable_input_path(secret_file)
     if access is not None:
@@ -84,15 +75,9 @@ def invite(
         config = open_cluster_to_remote_clients(config, access)
         print_message(client_connection_instructions(config, own_host_address(config)))
     if hosts is None:
-        hosts = (
-            max(1, FAULT_TOLERANT_HOSTS_MIN - 1 - len(other_host_addresses(config)))
-            if address and replace is None
-            else 1
-        )
+        hosts = max(1, FAULT_TOLERANT_HOSTS_MIN - 1 - len(other_host_addresses(config))) if address else 1
     may_gain = should_raise_copies(config) and 1 + len(other_host_addresses(config)) < FAULT_TOLERANT_HOSTS_MIN
-    print_message(
-        invite_hosts(config, hosts, expires, secret_file, click.echo, replace=replace, members=int(members or 0))
-    )
+    print_message(invite_hosts(config, hosts, expires, secret_file, click.echo, members=int(members or 0)))
     if may_gain and 1 + len(other_host_addresses(config := load_cluster_config(directory))) >= FAULT_TOLERANT_HOSTS_MIN:
         raise_to_three_copies(config)
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import (
     apis_option,
     apply_option,
@@ -45,15 +44,11 @@ _LISTEN_OPTIONS = ("listen", "admin_listen")
 @directory_argument()
 @click.option(
     "--address",
-    cls=RenamedOption,
-    old_name="--listen",
     help="Address at which other hosts reach this host (default: the address from which it connects to them).",
 )
 @disk_option
 @click.option(
     "--zone",
-    cls=RenamedOption,
-    old_name="--name",
     help="Failure zone of this host's disks (default: the host's address).",
 )
 @apis_option
@@ -121,8 +116,6 @@ def join(
 @click.option(
     "--s3-listen",
     "listen",
-    cls=RenamedOption,
-    old_name="--listen",
     metavar="ADDRESS",
     help="Address of the object port (default 127.0.0.1).",
 )

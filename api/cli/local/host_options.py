@@ -7,11 +7,10 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.options import apply_option_decorators
 from api.client.endpoint import require_endpoint
 from api.client.terminal import print_message
-from api.host.first_start import ROOT_VARIABLES, is_external_address
+from api.host.first_start import ROOT_VARIABLES
 from api.host.spec import APPLY_VARIABLE, HostSpec
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import ClusterOptions
@@ -133,14 +132,12 @@ apis_option = click.option(
 
 
 def new_cluster_options[**P, R](
-    chunkds: str = "Number of disks to create in the cluster folder (default 3).", *, has_own_listen: bool = False
+    chunkds: str = "Number of disks to create in the cluster folder (default 3).",
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Return a decorator that adds an option for each field of `ClusterOptions` to a command that creates a cluster.
 
-    `chunkds` is the help text of --chunkds. Set `has_own_listen` if the command defines --listen itself; otherwise
-    --listen is a hidden alias of --s3-listen.
+    `chunkds` is the help text of --chunkds.
     """
-    renamed: dict[str, Any] = {} if has_own_listen else {"cls": RenamedOption, "old_name": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Number of metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
@@ -165,7 +162,6 @@ def new_cluster_options[**P, R](
             "listen",
             metavar="ADDRESS",
             help="Address of the object port (default 127.0.0.1).",
-            **renamed,
         ),
         click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
         click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address."),
@@ -176,12 +172,6 @@ def new_cluster_options[**P, R](
 def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:
     """Build the HostSpec from the values of the command's options. Raises UsageError if the options for a new cluster
     conflict."""
-    # The legacy --listen of `init` can mean either --address or --s3-listen.
-    if (legacy_listen := given.pop("legacy_listen", None)) is not None:
-        is_address = (
-            is_external_address(legacy_listen) and not given["insecure_listen"] and given["transport"] != "unix"
-        )
-        given["address" if is_address else "listen"] = legacy_listen
     public, members = pop_public_access_options(given), given.pop("members", None)
     spec = HostSpec(folders=(folder,), public=public, members=members and int(members), **given)
     if is_new and spec.disks and spec.chunkds not in (None, len(spec.disks)):

@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import (
     address_option,
     apply_option,
@@ -57,13 +56,12 @@ lazy from api.cli.edge.service import build_edge_unit
 @click.command()
 @directory_argument()
 @address_option
-@click.option("--listen", "legacy_listen", hidden=True)
 @disk_option
 @member_dir_option
 @root_key_option
 @public_access_options
 @copies_option
-@new_cluster_options(has_own_listen=True)
+@new_cluster_options()
 def init(directory: str | None, **options: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
@@ -141,8 +139,6 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
 @click.option(
     "--run-as",
     "user",
-    cls=RenamedOption,
-    old_name="--user",
     metavar="ACCOUNT",
     default="",
     help="Run as this Unix user (default: the owner of DIRECTORY).",

@@ -2,7 +2,7 @@
 
 import click
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.options import dir_option, json_option, load_cluster_config, yes_option
 from api.cli.output import print_json
 from api.cli.printer import Printer
@@ -12,9 +12,6 @@ from api.host.admin.voters import add_next_member, remove_member
 from api.host.session import run_with_members
 from cluster.config import FILE_NAME
 from metaraft.members.operator import MemberListing, MembershipClient
-
-_OLD_OPTION_NAMES = {"elsewhere": "other-host", "anew": "new-successor"}
-"""Maps the old names of options of `trilith member replace`, which remain as hidden aliases, to their current names."""
 
 
 @click.group(cls=CommandGroup)
@@ -83,13 +80,11 @@ def move_leader(name: str, directory: str | None) -> None:
     click.echo(f"{name} is the leader")
 
 
-@member.command(context_settings={"token_normalize_func": lambda name: _OLD_OPTION_NAMES.get(name, name)})
+@member.command()
 @click.argument("name")
 @click.option(
     "--socket",
     "address",
-    cls=RenamedOption,
-    old_name="--address",
     default="",
     metavar="tcp:HOST:PORT",
     help="New address of the member.",
@@ -119,8 +114,6 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
 @click.option(
     "--socket",
     "listen",
-    cls=RenamedOption,
-    old_name="--listen",
     default="",
     metavar="tcp:HOST:PORT",
     help="Address of the member, if it differs from cluster.toml.",

@@ -9,7 +9,6 @@ from urllib.parse import parse_qsl
 
 import click
 
-from api.cli.grammar import command_variant
 from api.cli.minio_server.mc_admin import call_admin
 from api.cli.minio_server.mc_aliases import McGroup, RemotePath, run_trilith_command, target_argument
 from api.client.s3 import S3Client, s3_path
@@ -159,8 +158,15 @@ def get_mode(target: RemotePath) -> None:
     click.echo(f"access: {next(modes, 'custom')}")
 
 
+def _add_mode_command(mode: str) -> None:
+    @anonymous.command(mode, help=f"The same as `set {mode}`.")
+    @target_argument
+    def set_this_mode(target: RemotePath) -> None:
+        click.get_current_context().invoke(set_mode, mode=mode, target=target)
+
+
 for _mode in ANONYMOUS_MODES:  # the oldest `mc` releases use `mc policy MODE NAME`
-    anonymous.add_command(command_variant(set_mode, f"The same as `set {_mode}`.", "target", mode=_mode), _mode)
+    _add_mode_command(_mode)
 
 
 # ---- versions, lifecycle rules and events

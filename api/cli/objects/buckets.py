@@ -10,7 +10,6 @@ import msgspec
 
 from api.cli.bucket_snapshots import settings
 from api.cli.bucket_snapshots.removal import check_may_remove_snapshots, remove_bucket_with_snapshots
-from api.cli.grammar import command_variant
 from api.cli.objects.bucket_changes import BucketChanges, bucket_setting_options
 from api.cli.objects.bucket_encryption import describe_bucket_encryption
 from api.cli.objects.caching import describe_caching_settings
@@ -40,8 +39,6 @@ from api.protocols.rest.schema import (
 )
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
-
-_VERSIONING_STATES = {"enable": "enabled", "suspend": "suspended"}
 
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
@@ -190,7 +187,11 @@ def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: Selected
         _print_listing(pages, versions=versions, long=long, as_json=as_json)
 
 
-list_buckets = command_variant(ls, "List the buckets.")
+@click.command()
+@uses_object_port
+def list_buckets(cluster: SelectedCluster, as_json: bool) -> None:
+    """List the buckets."""
+    _list_buckets(cluster.client(), as_json=as_json)
 
 
 def _list_buckets(client: Client, *, as_json: bool) -> None:
@@ -232,25 +233,6 @@ def _storage_class_column(entry: ObjectEntry | VersionEntry | None, *, long: boo
     return f"{escape_for_terminal(name):<19}  " if long else ""
 
 
-@click.command()
-@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@click.argument("change", type=click.Choice(list(_VERSIONING_STATES)), required=False)
-@uses_object_port
-def versioning(bucket: str, change: str | None, cluster: SelectedCluster, as_json: bool) -> None:
-    """Show, enable or suspend versioning of BUCKET."""
-    path = bucket_path(bucket) + "/versioning"
-    with cluster.client() as client:
-        response = (
-            client.call("GET", path)
-            if change is None
-            else put_json(client, path, versioning=_VERSIONING_STATES[change])
-        )
-        found = decode(response, dict[str, Any])
-    print_json({"bucket": bucket, **found}) if as_json else click.echo(
-        f"versioning is {escape_for_terminal(found['versioning'])}"
-    )
-
-
 @click.command("show", short_help="Show the size and the settings of a bucket.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
@@ -258,10 +240,9 @@ def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the usage, quota, replicas or erasure coding, and access mode of bucket NAME."""
     with cluster.client() as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
-        with suppress_refused("NoSuchPath"):  # older releases do not have the routes for quotas or rate limits
-            found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
-            if any((rates := _fetch_setting_if_allowed(client, f"{bucket_path(name)}/limits")).values()):
-                found["limits"] = rates
+        found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
+        if any((rates := _fetch_setting_if_allowed(client, f"{bucket_path(name)}/limits")).values()):
+            found["limits"] = rates
         found |= _fetch_setting_if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
             found["feed"] = _fetch_setting_if_allowed(client, f"{bucket_path(name)}/feed") or {

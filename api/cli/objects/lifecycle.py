@@ -12,7 +12,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import SYNONYMS, CommandGroup
 from api.cli.options import (
     BUCKET,
     PREFIX,
@@ -118,8 +118,6 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
         click.option(
             "--rule",
             "rule_id",
-            cls=RenamedOption,
-            old_name="--id",
             metavar="NAME",
             type=TEXT,
             help="Name of the rule (default: derived from its conditions).",
@@ -128,7 +126,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     return apply_option_decorators(function, options)
 
 
-@click.group(cls=CommandGroup, old_names={"show": "list", "add": "set"})
+@click.group(cls=CommandGroup, synonyms=SYNONYMS | {"add": "set", "create": "set"})
 def lifecycle() -> None:
     """Expire objects and old versions by age, or move them to another storage class.
 
@@ -217,8 +215,6 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
 @click.option(
     "--rule",
     "rule_id",
-    cls=RenamedOption,
-    old_name="--id",
     metavar="NAME",
     type=TEXT,
     help="Remove only the rule with this name.",

@@ -9,12 +9,12 @@ from urllib.parse import unquote
 import click
 from msgspec.structs import replace
 
-from api.cli.grammar import CommandGroup, command_variant
+from api.cli.grammar import CommandGroup
 from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
-from api.client.http import Client, decode, http_status_of
+from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.replication.configuration import (
@@ -58,9 +58,28 @@ _DIFFERENCE_LABELS = {
 }
 
 
-@click.command()
+_wait_option = click.option(
+    "--wait", is_flag=True, help="Wait until the targets are up to date, and fail if a target cannot catch up."
+)
+
+
+@click.group(cls=CommandGroup)
+def replication() -> None:
+    """Keep a copy of a bucket in another store."""
+
+
+@replication.command("list")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@click.argument("target", type=TEXT, required=False)
+@_wait_option
+@uses_object_port
+def show(bucket: str, wait: bool, cluster: SelectedCluster, as_json: bool) -> None:
+    """Show the rules of BUCKET, and how far each target is behind."""
+    _report_replication(cluster.client(), bucket, wait=wait, as_json=as_json)
+
+
+@replication.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("target", type=TEXT)
 @click.option("--prefix", type=PREFIX, help="Replicate only keys with this prefix.")
 @click.option("--no-existing", is_flag=True, help="Replicate only new versions, not the existing ones.")
 @click.option(
@@ -68,56 +87,47 @@ _DIFFERENCE_LABELS = {
     is_flag=True,
     help="Do not replicate delete markers, so that deleted objects stay visible at the target.",
 )
-@click.option(
-    "--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. Existing replicas are kept."
-)
-@click.option(
-    "--wait", is_flag=True, help="Wait until the targets are up to date, and fail if a target cannot catch up."
-)
+@_wait_option
 @uses_object_port
-def replicate(
+def add(
     bucket: str,
-    target: str | None,
+    target: str,
     prefix: str | None,
     no_existing: bool,
     no_deletes: bool,
-    remove: bool,
     wait: bool,
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
-    """Replicate a bucket to a target, or show its lag.
+    """Replicate BUCKET to TARGET.
 
     TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so the command
-    enables it. With only BUCKET, the command shows the rules and how far each target is behind.
+    enables it. If the rule already exists, versions that are missing at TARGET are sent again.
     """
-    if (no_existing or no_deletes or prefix is not None) and (target is None or remove):
-        raise click.UsageError("--prefix, --no-existing and --no-deletes apply only when you add a rule for a TARGET")
-    name = target and target.removeprefix(ARN_PREFIX)
-    with cluster.client() as client:
-        current = _fetch_replication(client, bucket)
-        if remove:
-            _store_replication_config(client, bucket, current, _without_rules_for_target(current.config, bucket, name))
-        elif name is not None:
-            rule = _new_replication_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
-            _store_replication_and_enable_versioning(client, bucket, current, _config_with_rule(current.config, rule))
-            if not no_existing and any(
-                one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules
-            ):
-                _resend_missing_versions(client, bucket, name)
-        if wait:
-            _request_replication_recheck(client, bucket)
-        found = (
-            _wait_for_replication_targets(client, bucket, None, _is_replication_progressing)
-            if wait
-            else _fetch_replication(client, bucket)
-        )
-        _print_replication(client, bucket, found, as_json=as_json)
-    if wait and not remove:
-        _require_replication_complete(bucket, found)
+    client, name = cluster.client(), target.removeprefix(ARN_PREFIX)
+    current = _fetch_replication(client, bucket)
+    rule = _new_replication_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
+    _store_replication_and_enable_versioning(client, bucket, current, _config_with_rule(current.config, rule))
+    if not no_existing and any(
+        one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules
+    ):
+        _resend_missing_versions(client, bucket, name)
+    _report_replication(client, bucket, wait=wait, as_json=as_json)
 
 
-@click.command()
+@replication.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("target", type=TEXT, required=False)
+@uses_object_port
+def remove(bucket: str, target: str | None, cluster: SelectedCluster, as_json: bool) -> None:
+    """Stop replicating BUCKET, to TARGET or to all targets. Existing replicas are kept."""
+    client, name = cluster.client(), target and target.removeprefix(ARN_PREFIX)
+    current = _fetch_replication(client, bucket)
+    _store_replication_config(client, bucket, current, _without_rules_for_target(current.config, bucket, name))
+    _report_replication(client, bucket, wait=False, as_json=as_json)
+
+
+@replication.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("target", type=TEXT, required=False)
 @click.option("--read", is_flag=True, help="Also download each replica, and compare its content.")
@@ -166,33 +176,16 @@ def verify(
         raise Refused("ReplicationFailed", f"the comparison of {bucket!r} was cancelled")
 
 
-replication = CommandGroup(
-    help="Keep a copy of a bucket in another store.",
-    commands={
-        "list": command_variant(
-            replicate, "Show the rules of BUCKET, and how far each target is behind.", "bucket", "wait"
-        ),
-        "add": command_variant(
-            replicate,
-            """Replicate BUCKET to TARGET.
-
-            TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so
-            the command enables it. If the rule already exists, versions that are missing at TARGET are sent again.
-            """,
-            "bucket",
-            click.Argument(["target"], type=TEXT),
-            *("prefix", "no_existing", "no_deletes", "wait"),
-        ),
-        "verify": verify,
-        "remove": command_variant(
-            replicate,
-            "Stop replicating BUCKET, to TARGET or to all targets. Existing replicas are kept.",
-            "bucket",
-            "target",
-            remove=True,
-        ),
-    },
-)
+def _report_replication(client: Client, bucket: str, *, wait: bool, as_json: bool) -> None:
+    """Print the state of a bucket's replication. With `wait`, first wait for the targets, and raise Refused
+    (ReplicationFailed) if one cannot catch up."""
+    if not wait:
+        _print_replication(client, bucket, _fetch_replication(client, bucket), as_json=as_json)
+        return
+    _request_replication_recheck(client, bucket)
+    found = _wait_for_replication_targets(client, bucket, None, _is_replication_progressing)
+    _print_replication(client, bucket, found, as_json=as_json)
+    _require_replication_complete(bucket, found)
 
 
 # ---- waiting
@@ -214,7 +207,7 @@ def _request_replication_recheck(client: Client, bucket: str) -> None:
     """Ask the steward to recheck the bucket's replication to each target, so that a waiting command does not stop
     because of outdated state."""
     with suppress_refused("AccessDenied"):
-        _post_if_feature_level_allows(client, f"{bucket_path(bucket)}/replication/check")
+        client.call("POST", f"{bucket_path(bucket)}/replication/check").body()
 
 
 def _wait_for_replication_targets(
@@ -256,23 +249,10 @@ def _require_replication_complete(bucket: str, found: BucketReplication) -> None
 def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
     """Start a comparison with the target, with repair, to resend the versions that the target has lost. The normal
     replication of existing versions would skip them, because they were sent before."""
-    if _post_if_feature_level_allows(client, _verification_api_path(bucket), VerifyRequest(target, repair=True)):
-        print_message(
-            f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"
-        )
-    else:
-        print_message("warning: below feature level 4, versions are sent again only after `trilith replication remove`")
-
-
-def _post_if_feature_level_allows(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
-    """Send a POST request that needs feature level 4. Return False if the cluster is below that level."""
-    try:
-        (client.call("POST", path) if body is None else client.send_json("POST", path, body)).body()
-    except Refused as error:
-        if error.code != "LevelTooLow" and http_status_of(error) not in ("404", "405"):
-            raise
-        return False
-    return True
+    client.send_json("POST", _verification_api_path(bucket), VerifyRequest(target, repair=True)).body()
+    print_message(
+        f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"
+    )
 
 
 def _verification_api_path(bucket: str) -> str:

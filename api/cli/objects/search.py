@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
@@ -27,8 +26,6 @@ from metaraft.protocol.search import ANY_VALUE, Filter
     "--match",
     "pattern",
     type=TEXT,
-    cls=RenamedOption,
-    old_name="--name",
     metavar="PATTERN",
     help="Only keys whose last path component matches this pattern, such as '*.jpg'.",
 )

@@ -11,7 +11,7 @@ from api.client.paths import upload_path
 from api.client.progress import escape_for_terminal
 
 
-@click.group(cls=CommandGroup, old_names={"abort": "remove"})
+@click.group(cls=CommandGroup)
 def uploads() -> None:
     """List and remove unfinished multipart uploads."""
 

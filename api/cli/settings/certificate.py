@@ -6,7 +6,7 @@ import click
 import msgspec
 from cryptography import x509
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.options import dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.host.first_start import client_connection_instructions, https_settings, is_private_server, plain_http_warning
@@ -56,9 +56,6 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option(
     "--new-ca",
-    "new_ca",
-    cls=RenamedOption,
-    old_name="--new-authority",
     is_flag=True,
     help="Also replace the cluster's CA. Clients must then trust the new CA.",
 )

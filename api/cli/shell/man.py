@@ -67,7 +67,7 @@ def _command_group_roff_lines(context: click.Context) -> Iterator[str]:
             yield from _wrap_for_roff("Fault injection, simulation and benchmarks. See trilith chaos --help.")
             continue
         command = group.get_command(context, name)
-        if command is None or command.hidden:
+        if command is None:
             continue
         inner = command.make_context(name, [], parent=context, resilient_parsing=True)
         if isinstance(inner.command, click.Group):

@@ -17,7 +17,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.options import (
     TEXT,
     DurationType,
@@ -80,9 +80,6 @@ def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option(
             "--permissions",
-            "permissions",
-            cls=RenamedOption,
-            old_name="--rights",
             type=_PermissionsType(),
             multiple=True,
             metavar="PERMISSIONS",

@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.options import (
     BUCKET,
     TEXT,
@@ -126,9 +126,7 @@ def check(file: str, bucket: str | None, trust: bool, cluster: SelectedCluster, 
     type=TEXT,
     help="The user who sends the request, or root. Without this option and --access-key, the request is anonymous.",
 )
-@click.option(
-    "--access-key", cls=RenamedOption, old_name="--key", type=TEXT, help="The access key that signs the request."
-)
+@click.option("--access-key", type=TEXT, help="The access key that signs the request.")
 @click.option("--policy", "file", help="Evaluate the request as if this file were the bucket's policy.")
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."

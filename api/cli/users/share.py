@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.grammar import RenamedOption
 from api.cli.options import DurationType, dir_option, json_option, version_option
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
@@ -36,9 +35,6 @@ port is published."""
 )
 @click.option(
     "--revocable",
-    "revocable",
-    cls=RenamedOption,
-    old_name="--withdrawable",
     is_flag=True,
     help="Store even a short-lived link to an object in the cluster, so that you can revoke it.",
 )
@@ -47,8 +43,6 @@ port is published."""
 @click.option(
     "--revoke",
     "revoke_id",
-    cls=RenamedOption,
-    old_name="--withdraw",
     metavar="ID",
     help="Revoke the link with this ID in BUCKET.",
 )

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.grammar import CommandGroup
 from api.cli.options import TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import print_json, print_message
 from api.cli.quotas import (
@@ -20,7 +20,6 @@ from api.cli.quotas import (
 from api.cli.users.keys import (
     BucketPermissionsCommand,
     access_key_listing_columns,
-    key,
     list_all_users,
     new_key_options,
     new_key_request_fields,
@@ -35,7 +34,7 @@ from api.core.access.external import is_external_iam_name
 from api.protocols.rest.schema import QuotaList, RateLimits
 
 
-@click.group(cls=CommandGroup, unlisted={"key": key})
+@click.group(cls=CommandGroup)
 def user() -> None:
     """List, add and remove users, and give them permissions.
 
@@ -53,16 +52,11 @@ def user() -> None:
 @new_key_options
 @click.option(
     "--no-permissions",
-    "no_permissions",
-    cls=RenamedOption,
-    old_name="--no-rights",
     is_flag=True,
     help="The user may do nothing until you assign permissions, a policy or a group.",
 )
 @click.option(
     "--canonical-id",
-    cls=RenamedOption,
-    old_name="--id",
     type=TEXT,
     help="The user's canonical id, which is recorded as the owner of buckets and objects (default: generated).",
 )

@@ -72,7 +72,7 @@ def mutants_by_name(names: Sequence[str]) -> list[Mutant]:
 def search_for_mutants_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[MutantSearchResult]:
     """Search for the named mutants in `jobs` parallel processes, and return the results in order."""
     names = [mutant.name for mutant in mutants_by_name(names)]
-    command = [sys.executable, "-P", "-m", "chaos", "mutants", "--json", "--seeds", str(seeds)]
+    command = [sys.executable, "-P", "-m", "chaos", "simulate", "mutants", "--json", "--seeds", str(seeds)]
     running = [
         # Runs our own `chaos` package.
         subprocess.Popen([*command, *names[job::jobs]], stdout=subprocess.PIPE)  # noqa: S603

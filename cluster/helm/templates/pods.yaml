@@ -37,7 +37,7 @@ spec:
       containers:
         - name: trilith
           {{- include "trilith.container" . | nindent 10 }}
-          args: [host, /data/store, --listen, "::", --admin-listen, "::", --insecure-listen]
+          args: [autojoin, /data/store, --s3-listen, "::", --admin-listen, "::", --insecure-listen]
           env:
             - {name: TRILITH_DIR, value: /data/store}
             - {name: TRILITH_HOSTS, value: /etc/trilith/hosts/hosts}

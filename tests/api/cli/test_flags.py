@@ -9,12 +9,9 @@ import re
 from collections import defaultdict
 
 import click
-import pytest
 
 from api.cli.options import pass_selected_cluster
 from tests.api.cli.listed import listed_commands, listed_options
-from tests.api.cli.objects.scripted import KEYS
-from tests.api.cli.served import invoke
 from tests.stored import interface
 
 MEANINGS = """
@@ -116,19 +113,6 @@ WITHOUT_JSON = {
         member prepare""",
 }
 
-RENAMED_FLAGS = [
-    ("user add", "ann --bucket photos {} read,list", "--rights", "--permissions"),
-    ("user set", "ann --bucket photos {0} read --bucket music {0}=all", "--rights", "--permissions"),
-    ("key add", "ann --bucket photos {} read", "--rights", "--permissions"),
-    ("group add", "staff --bucket photos {} read", "--rights", "--permissions"),
-    ("group set", "staff --bucket photos {} read", "--rights", "--permissions"),
-    ("user add", "ann {}", "--no-rights", "--no-permissions"),
-    ("share", "photos {} 0123456789ab", "--withdraw", "--revoke"),
-    ("share", "photos/cat.jpg {}", "--withdrawable", "--revocable"),
-    ("certificate renew", "{}", "--new-authority", "--new-ca"),
-]
-"""A command, its arguments with `{}` for the flag, the released name that stays as a hidden alias, and the new name."""
-
 
 def test_each_command_takes_json_unless_it_reports_nothing() -> None:
     commands = {name: each for name, each in listed_commands().items() if not isinstance(each, click.Group)}
@@ -178,25 +162,3 @@ def test_a_command_that_takes_a_cluster_gets_it_from_its_options():
         is_bundled = any(getattr(one, "__code__", None) is bundling for one in layers)
         assert is_bundled == ("cluster" in inspect.signature(layers[-1]).parameters), name
         assert not is_bundled or {"directory", "endpoint"} <= {one.name for one in command.params}, name
-
-
-@pytest.mark.parametrize(("name", "arguments", "old", "new"), RENAMED_FLAGS)
-def test_both_names_pass_the_same_values_to_the_command(name: str, arguments: str, old: str, new: str) -> None:
-    command = listed_commands()[name]
-    with_old, with_new = (command.make_context(name, arguments.format(flag).split()).params for flag in (old, new))
-    (option,) = (each for each in command.params if new in each.opts)
-    assert with_old == with_new
-    assert with_old[option.name]
-
-
-@pytest.mark.parametrize(("name", "old", "new"), [(name, old, new) for name, _, old, new in RENAMED_FLAGS])
-def test_the_help_lists_only_the_current_name(name: str, old: str, new: str) -> None:
-    command = listed_commands()[name]
-    text = command.get_help(click.Context(command, terminal_width=1000))
-    assert new in text
-    assert old not in text
-
-
-def test_the_old_name_must_alternate_with_the_buckets_too() -> None:
-    words = ["user", "set", "ann", "--bucket", "a", "--bucket", "b", "--rights", "read", "--permissions", "write"]
-    assert "the order of --bucket and --permissions is ambiguous" in invoke(*words, code=2, env=KEYS).stderr

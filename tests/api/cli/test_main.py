@@ -7,7 +7,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from api.cli.commands import LEGACY_COMMANDS
+from api.cli.commands import SHORT_COMMANDS
 from api.cli.grammar import CommandGroup
 from api.cli.main import main
 from tests.api.cli.listed import listed_commands
@@ -21,17 +21,16 @@ FIRST_WEEK = "up server status bucket ls cp rm sync share user backup down"
     [
         ("member list", "--json"),
         ("level", "--raise"),
-        ("snapshot save", "--force"),
-        ("snapshot verify", "--cluster-key-file"),
-        ("snapshot check", "--repair"),
+        ("backup verify", "--cluster-key-file"),
+        ("backup check", "--repair"),
         ("check", "--delete-lost"),
         ("backup add", "--force"),
         ("disk rm", "--lose-chunks"),
         ("user ls", "--json"),
-        ("user key add", "--permissions"),
-        ("node add", "--directory"),
-        ("node invite", "--expires"),
-        ("chaos sim", "--seeds"),
+        ("key create", "--permissions"),
+        ("mb", "--versioning"),
+        ("host add", "--expires"),
+        ("chaos simulate sim", "--seeds"),
         ("import s3", "--follow"),
     ],
 )
@@ -66,11 +65,11 @@ def test_a_command_does_not_import_what_it_does_not_use(words: list[str], unused
     assert done.stdout.splitlines()[-1] == b"imported:"
 
 
-def test_the_help_begins_with_twelve_commands_and_lists_no_predecessor() -> None:
+def test_the_help_begins_with_twelve_commands_and_names_the_short_ones() -> None:
     text = CliRunner().invoke(main, ["--help"], terminal_width=80).output
     first = text.partition("Start here:\n")[2].partition("\n\n")[0]
     assert " ".join(line.split()[0] for line in first.splitlines()) == FIRST_WEEK
-    assert [name for name in LEGACY_COMMANDS if f"\n  {name} " in text] == []
+    assert [name for name in SHORT_COMMANDS if f"`{name}`" not in text] == []
 
 
 def test_each_group_lists_one_name_of_a_verb_and_accepts_its_synonyms() -> None:
@@ -86,30 +85,21 @@ def test_each_group_lists_one_name_of_a_verb_and_accepts_its_synonyms() -> None:
             assert group.get_command(context, synonym) is group.get_command(context, verb), name
 
 
-def test_the_old_name_of_backup_does_not_seem_to_snapshot_a_bucket() -> None:
-    assert "No such command 'create'" in CliRunner().invoke(main, ["snapshot", "create", "photos"]).output
-
-
 @pytest.mark.parametrize(
-    ("line", "variable", "runs"),
+    ("line", "name", "listen"),
     [
-        ("host there --hosts a,b", "", True),
-        ("host add --hosts=a,b", "", True),
-        ("host add", "", False),
-        ("host", "a,b", True),
-        ("host /data", "a,b", True),
-        ("host add", "a,b", False),
-        ("host list", "a,b", True),
-        ("host --help", "a,b", False),
+        ("up --listen=127.0.0.2 --port=9000 --insecure-listen -- /srv/trilith", "up", "127.0.0.2"),
+        ("up --listen :: --insecure-listen", "up", "::"),
+        ("host /data/store --listen :: --admin-listen :: --insecure-listen", "autojoin", "::"),
     ],
+    ids=["supervisor", "image", "chart"],
 )
-def test_host_with_a_list_of_hosts_runs_one_whatever_its_folder_is_named(line, variable, runs, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("TRILITH_HOSTS", variable)
-    (tmp_path / "list").mkdir()
-    context = click.Context(main)
-    _, found, rest = main.resolve_command(context, line.split())
-    assert (found is main.get_command(context, "autojoin"), rest) == (runs, line.split()[1:])
+def test_a_host_starts_with_the_command_lines_of_the_previous_release(line, name, listen, monkeypatch):
+    calls = []
+    monkeypatch.setattr(listed_commands()[name], "callback", lambda **options: calls.append(options))
+    done = CliRunner().invoke(main, line.split(), env={"TRILITH_HOSTS": "a,b", "TRILITH_SECRET_FILE": "secret"})
+    assert done.exit_code == 0, done.output
+    assert [(call["listen"], call["insecure_listen"]) for call in calls] == [(listen, True)]
 
 
 def test_the_module_that_a_detached_start_runs_calls_itself_trilith():

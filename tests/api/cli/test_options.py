@@ -15,7 +15,7 @@ def test_each_command_with_a_directory_accepts_the_option() -> None:
         for name, command in interface.commands()
         if any(parameter.human_readable_name == "DIRECTORY" for parameter in command.params)
     }
-    assert found.keys() >= {"up", "down", "check", "join", "snapshot check", "snapshot restore"}
+    assert found.keys() >= {"up", "down", "check", "join", "backup check", "backup restore"}
     assert [name for name, accepted in found.items() if not accepted] == []
 
 
@@ -27,7 +27,7 @@ def test_each_command_with_a_directory_accepts_the_option() -> None:
         ("down --dir one", 0, "runs in one"),
         ("down one/ --dir one", 0, "runs in one"),
         ("down one --dir two", 2, "two clusters"),
-        ("snapshot restore file", 2, "Missing argument 'DIRECTORY'"),
+        ("backup restore file", 2, "Missing argument 'DIRECTORY'"),
     ],
 )
 def test_which_folder_is_used(line: str, code: int, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

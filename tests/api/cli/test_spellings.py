@@ -8,15 +8,11 @@ from pathlib import Path
 import click
 import pytest
 
-from api.cli.commands import LEGACY_COMMANDS, LISTED_COMMANDS
+from api.cli.commands import LISTED_COMMANDS, SHORT_COMMANDS
 from tests.api.cli.listed import listed_commands, listed_options
 
 ROOT = Path(__file__).parents[3]
 _COMMAND = re.compile(r"(`|\$ |)(?<![\w/.:-])trilith ([a-z][^`|;&#()<\n]*)")
-
-OF_EARLIER_RELEASES = {
-    "docs/upgrade.md": ["snapshot save"],  # before the upgrade, the previous program runs
-}
 
 
 def unlisted(text: str) -> Iterator[str]:
@@ -27,7 +23,7 @@ def unlisted(text: str) -> Iterator[str]:
         name = name.rstrip(".,:")
         if name not in commands:
             # Else the word may be the Unix user.
-            if name in LEGACY_COMMANDS or (opening and name not in LISTED_COMMANDS):
+            if opening and name not in LISTED_COMMANDS and name not in SHORT_COMMANDS:
                 yield " ".join(line.split()[:2])
             continue
         is_alone = getattr(commands[name], "invoke_without_command", False) and rest and not rest[0][0].isalpha()
@@ -62,14 +58,14 @@ def test_pages_and_messages_name_only_listed_commands_and_options() -> None:
     for top in ("api", "chunkd", "cluster", "metaraft"):
         files += (file for file in (ROOT / top).rglob("*") if file.suffix in (".py", ".js", ".yaml"))
     found = {str(file.relative_to(ROOT)): [each for text in texts(file) for each in unlisted(text)] for file in files}
-    assert {name: each for name, each in found.items() if each} == OF_EARLIER_RELEASES
+    assert {name: each for name, each in found.items() if each} == {}
 
 
 @pytest.mark.parametrize(
     ("text", "found"),
     [
         ("`trilith disk add /mnt/a --zone b`, then chown trilith folder", []),
-        ("trilith node add", ["node add"]),
+        ("`trilith node add`", ["node add"]),
         ("`trilith frobnicate`", ["frobnicate"]),
         ("$ trilith user ls", ["user ls"]),
         ("`trilith get a/b --version 1`", ["get --version"]),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.cli.commands import LEGACY_COMMANDS, LISTED_COMMANDS
+from api.cli.commands import LISTED_COMMANDS, SHORT_COMMANDS
 from api.cli.suggestions import COMMANDS_BY_WORD, suggest_commands
 from tests.api.cli.listed import listed_commands, listed_options
 from tests.api.cli.served import invoke
@@ -44,7 +44,7 @@ def test_a_plural_or_a_doubled_letter_leads_to_its_command():
 
 
 def test_each_suggestion_exists_and_no_word_is_a_command():
-    assert COMMANDS_BY_WORD.keys().isdisjoint({*LISTED_COMMANDS, *LEGACY_COMMANDS})
+    assert COMMANDS_BY_WORD.keys().isdisjoint({*LISTED_COMMANDS, *SHORT_COMMANDS})
     for line in {line for lines in COMMANDS_BY_WORD.values() for line in lines}:
         name, _, flag = line.partition(" -")
         if line.startswith("-"):

@@ -13,7 +13,7 @@ from tests.api.protocols.s3.permissions.users import allow, user
 async def test_objects_are_deleted_in_batches_where_the_cluster_can(level, alone) -> None:
     async with commands(level=level) as (trilith, cluster):
         await trilith("mb", "box")
-        await trilith("versioning", "box", "enable")
+        await trilith("bucket", "set", "box", "--versioning")
         for key in "aabcde":
             await cluster.put(f"/buckets/box/objects/{key}", b"x")
         with (

@@ -96,23 +96,19 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
     ("given", "address", "listen"),
     [
         ({}, "", "127.0.0.1"),
-        ({"legacy_listen": "127.0.0.1"}, "", "127.0.0.1"),
-        ({"legacy_listen": "10.0.0.1"}, "10.0.0.1", "127.0.0.1"),
-        ({"legacy_listen": "10.0.0.1", "transport": "tcp", "members": "5", "chunkds": 2}, "10.0.0.1", "127.0.0.1"),
-        ({"legacy_listen": "10.0.0.1", "transport": "unix"}, "", "10.0.0.1"),
-        ({"legacy_listen": "10.0.0.1", "insecure_listen": True}, "", "10.0.0.1"),
-        ({"legacy_listen": "0.0.0.0"}, "", "0.0.0.0"),
         ({"listen": "10.0.0.1"}, "", "10.0.0.1"),
         ({"address": "10.0.0.1", "listen": "0.0.0.0", "insecure_listen": True}, "10.0.0.1", "0.0.0.0"),
     ],
 )
-def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
-    unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "legacy_listen"))
+def test_the_address_of_a_host_is_independent_of_that_of_the_object_port(
+    given: dict[str, object], address: str, listen: str
+) -> None:
+    unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen"))
     shape = build_host_spec(Path(), unset | {"insecure_listen": False} | given).shape()
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
     transport, chunkds = ("tcp", 1) if address else ("unix", 3)
-    assert (shape.transport, shape.chunkds) == (transport, given.get("chunkds", chunkds))
-    assert shape.members == int(given.get("members", 3))
+    assert (shape.transport, shape.chunkds) == (transport, chunkds)
+    assert shape.members == 3
 
 
 @pytest.mark.parametrize(

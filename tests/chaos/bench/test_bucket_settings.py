@@ -12,7 +12,7 @@ from tests.folders import short_folder
 def measured(command, tmp_path):
     with short_folder() as folder:
         options = ["--rounds", "1", "--seconds", "0.1", "--folder", str(folder), "--json", str(tmp_path / "report")]
-        done = CliRunner().invoke(main, [command, *options])
+        done = CliRunner().invoke(main, ["measure", command, *options])
     assert done.exit_code == 0, done.output
     return json.loads((tmp_path / "report").read_text())
 

@@ -19,6 +19,6 @@ from tests.folders import short_folder
 def test_each_download_is_reported(tmp_path):
     with short_folder() as folder:
         options = ["--object-mib", "9", "--rounds", "2", "--json", str(tmp_path / "report"), "--folder", str(folder)]
-        done = CliRunner().invoke(main, ["distance", *options])
+        done = CliRunner().invoke(main, ["measure", "distance", *options])
     assert done.exit_code == 0, done.output
     assert len(json.loads((tmp_path / "report").read_text())) == 2

@@ -26,7 +26,7 @@ def test_slow_growth_from_a_large_size_is_named_and_a_small_spike_is_not():
 def test_the_exit_code_follows_the_report(tmp_path):
     with short_folder() as folder:
         options = ["--seconds", "6", "--json", str(tmp_path / "report"), "--folder", str(folder)]
-        done = CliRunner().invoke(main, ["overwrites", *options])
+        done = CliRunner().invoke(main, ["measure", "overwrites", *options])
     report = json.loads((tmp_path / "report").read_text())
     assert done.exit_code == bool(report["growing"]), done.output
     assert all(report["peaks_mib"][name][-1] > 0 for name in ("disks", "database", "memory of api-1"))

@@ -26,7 +26,9 @@ from metaraft.storage.member_folder import store_directory
 def scaling(folder: Path, *arguments: str) -> tuple[dict[str, list[dict[str, Any]]], str]:
     file = folder / "report.json"
     done = CliRunner().invoke(
-        main, ["scaling", *arguments, "--seconds=0.2", f"--folder={folder}", f"--json={file}"], catch_exceptions=False
+        main,
+        ["measure", "scaling", *arguments, "--seconds=0.2", f"--folder={folder}", f"--json={file}"],
+        catch_exceptions=False,
     )
     assert done.exit_code == 0, done.output
     assert list(folder.iterdir()) == [file]
@@ -71,7 +73,7 @@ def test_what_fits_leaves_the_free_space_that_members_need() -> None:
 
 @pytest.mark.parametrize("option", ["--keys=0", "--apis=1,,2", "--sizes=much"])
 def test_an_invalid_step_is_a_usage_error(option: str) -> None:
-    assert CliRunner().invoke(main, ["scaling", option]).exit_code == 2
+    assert CliRunner().invoke(main, ["measure", "scaling", option]).exit_code == 2
 
 
 @pytest.mark.probe

@@ -35,7 +35,7 @@ def test_work_that_the_requests_do_not_cover_is_an_error(began: float, ended: fl
 def test_the_work_is_done_while_clients_run(tmp_path: Path, scenario: str, amount_min: int) -> None:
     file = tmp_path / "report.json"
     sizes = ["--seconds=0.3", "--objects=20", "--database-mib=2", "--repair-mib=16"]
-    arguments = ["stalls", scenario, *sizes, f"--folder={tmp_path}", f"--json={file}"]
+    arguments = ["measure", "stalls", scenario, *sizes, f"--folder={tmp_path}", f"--json={file}"]
     done = CliRunner().invoke(main, arguments, catch_exceptions=False)
     assert done.exit_code == 0, done.output
     (stall,) = json.loads(file.read_text())

@@ -14,7 +14,7 @@ from tests.folders import short_folder
 def test_small_objects_are_stored_repaired_and_freed(tmp_path):
     with short_folder() as folder:
         options = ["--objects", "500", "--json", str(tmp_path / "report"), "--folder", str(folder)]
-        done = CliRunner().invoke(main, ["upkeep", *options])
+        done = CliRunner().invoke(main, ["measure", "upkeep", *options])
     assert done.exit_code == 0, done.output
     report = json.loads((tmp_path / "report").read_text())
     assert all(report[phase]["times_fill"] > 0 for phase in ("repair", "deletion", "space_back"))

@@ -25,7 +25,7 @@ def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
 @pytest.mark.parametrize("seeds", [2, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
 def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
-    ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + seeds - 1}"])
+    ended = CliRunner().invoke(main, ["simulate", "past", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     applied = (f"{name} applied" for name in ("Transact", "RenameObject", "MaintainSnapshots", "EraseKey", "Rewrite"))
     for event in (*applied, "reads of a time", "reads of a snapshot", "jobs done: restore", "jobs done: clone"):

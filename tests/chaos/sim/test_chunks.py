@@ -49,7 +49,7 @@ def test_no_stripe_is_lost_or_leaked_by_a_fresh_seed() -> None:
 def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds(operations: int) -> None:
     first = int(os.environ[SIM_SEED]) + 1
     options = [f"--seeds={first}-{first + 2}", f"--operations={operations}"]
-    command = [sys.executable, "-P", "-m", "chaos", "chunks", *options]
+    command = [sys.executable, "-P", "-m", "chaos", "simulate", "chunks", *options]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert f"{3 * operations} operations" in ended.stdout
@@ -57,7 +57,19 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds(operations: int) -> None
 
 @pytest.mark.exhaustive
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
-    command = [sys.executable, "-P", "-m", "chaos", "chunks", "--seeds", "3-3", "--operations", "300", "--trace"]
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "chaos",
+        "simulate",
+        "chunks",
+        "--seeds",
+        "3-3",
+        "--operations",
+        "300",
+        "--trace",
+    ]
     first, again = (subprocess.run(command, cwd=ROOT, capture_output=True, check=True) for _ in range(2))
     assert first.stderr == again.stderr
     assert first.stderr.count(b"\n") > 20
@@ -66,6 +78,6 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
 def test_a_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONHASHSEED", "0")
     monkeypatch.setattr(Daemon, "put", lambda *_: None)  # acknowledges what it has not stored
-    ended = CliRunner().invoke(main, ["chunks", "--seeds", "0-0", "--operations", "100"])
+    ended = CliRunner().invoke(main, ["simulate", "chunks", "--seeds", "0-0", "--operations", "100"])
     assert ended.exit_code == 1
     assert "seed 0 violated dangling reference" in ended.output

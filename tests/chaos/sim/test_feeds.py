@@ -26,6 +26,6 @@ def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
 @pytest.mark.parametrize("seeds", [4, pytest.param(30, marks=[pytest.mark.soak, pytest.mark.seeded])])
 def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 2
-    ended = CliRunner().invoke(main, ["feeds", "--seeds", f"{first}-{first + seeds - 1}"])
+    ended = CliRunner().invoke(main, ["simulate", "feeds", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "gaps" in ended.output

@@ -29,7 +29,7 @@ def test_a_version_that_was_imported_under_a_wrong_clock_ages_from_its_successor
 
 @pytest.mark.exhaustive
 def test_a_marker_makes_an_old_version_due_within_the_same_command():
-    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", "688028251248-688028251248"])
+    ended = CliRunner().invoke(main, ["simulate", "lifecycle", "--seeds", "688028251248-688028251248"])
     assert ended.exit_code == 0, ended.output
 
 
@@ -37,6 +37,6 @@ def test_a_marker_makes_an_old_version_due_within_the_same_command():
 @pytest.mark.parametrize("seeds", [4, pytest.param(40, marks=[pytest.mark.soak, pytest.mark.seeded])])
 def test_nothing_expires_early_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 2
-    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", f"{first}-{first + seeds - 1}"])
+    ended = CliRunner().invoke(main, ["simulate", "lifecycle", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "restart under a wrong clock" in ended.output

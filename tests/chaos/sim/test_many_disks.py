@@ -20,7 +20,7 @@ DISKS = 4 * POLLS_MAX
 @pytest.mark.exhaustive
 def test_only_the_steward_polls_more_with_more_disks(tmp_path):
     options = ["--disks", "20,40", "--objects", "20", "--json", str(tmp_path / "report")]
-    done = CliRunner().invoke(main, ["disks", *options])
+    done = CliRunner().invoke(main, ["measure", "disks", *options])
     assert done.exit_code == 0, done.output
     few, many = ({cost["work"]: cost for cost in costs} for costs in json.loads((tmp_path / "report").read_text()))
     assert 0 < many["idle API process"]["calls"] <= POLLS_MAX

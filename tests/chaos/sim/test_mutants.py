@@ -95,14 +95,9 @@ def test_a_seed_of_the_unguarded_library_always_gives_the_same_history() -> None
 
 
 @pytest.mark.exhaustive
-def test_the_command_unguarded_has_its_previous_name_as_a_hidden_alias() -> None:
-    names = ("unguarded", "bare")
-    now, before = (CliRunner().invoke(main, [name, "--seeds", "0-0"], catch_exceptions=False) for name in names)
-    assert now.output == before.output
-    assert "linearizable reads" in now.output
-    listed = CliRunner().invoke(main, ["simulate", "--help"]).output
-    assert "\n  unguarded " in listed
-    assert "\n  bare " not in listed
+def test_the_command_unguarded_prints_its_table() -> None:
+    done = CliRunner().invoke(main, ["simulate", "unguarded", "--seeds", "0-0"], catch_exceptions=False)
+    assert "linearizable reads" in done.output
 
 
 def test_a_generated_part_of_a_page_is_replaced_and_the_rest_stays(tmp_path: Path) -> None:

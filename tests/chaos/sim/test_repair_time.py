@@ -20,7 +20,17 @@ def test_the_simulated_disk_has_14_tb(mix):
 @pytest.mark.parametrize("options", [[], ["--coded"]])
 def test_the_first_copy_does_not_wait_for_more_chunks(tmp_path, monkeypatch, options):
     monkeypatch.setattr(repair_time, "BASELINE_DISK_S", 100)
-    words = ["repair-time", "--disks", "12", "--files", "200,2000", "--json", str(tmp_path / "found"), *options]
+    words = [
+        "measure",
+        "repair-time",
+        "--disks",
+        "12",
+        "--files",
+        "200,2000",
+        "--json",
+        str(tmp_path / "found"),
+        *options,
+    ]
     assert CliRunner().invoke(main, words, catch_exceptions=False).exit_code == 0
     small, large = json.loads((tmp_path / "found").read_text())
     assert large["first_copy_s"] <= small["first_copy_s"] + 1

@@ -26,7 +26,7 @@ def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
 @pytest.mark.parametrize("seeds", [3, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
 def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
-    ended = CliRunner().invoke(main, ["rewrites", "--seeds", f"{first}-{first + seeds - 1}"])
+    ended = CliRunner().invoke(main, ["simulate", "rewrites", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "Rewrite applied" in ended.output
     assert "transitions" in ended.output
@@ -38,5 +38,7 @@ def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds(seeds):
 @pytest.mark.parametrize("simulator", ["rewrites", "past"])
 def test_a_seed_gives_the_same_events_in_every_process(simulator, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-    first, again = (CliRunner().invoke(main, [simulator, "--seeds", "3-3", "--json"]).stdout for _ in range(2))
+    first, again = (
+        CliRunner().invoke(main, ["simulate", simulator, "--seeds", "3-3", "--json"]).stdout for _ in range(2)
+    )
     assert json.loads(first)["counts"] == json.loads(again)["counts"] != {}

@@ -81,7 +81,16 @@ def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
 @pytest.mark.parametrize("seeds", [20, pytest.param(200, marks=pytest.mark.soak)])
 def test_no_invariant_is_violated_by_fresh_seeds(seeds: int) -> None:
     first = int(os.environ[SIM_SEED])
-    command = [sys.executable, "-P", "-m", "chaos", "sim", f"--seeds={first}-{first + seeds - 1}", "--jobs=2"]
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "chaos",
+        "simulate",
+        "sim",
+        f"--seeds={first}-{first + seeds - 1}",
+        "--jobs=2",
+    ]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout
     assert f"{seeds} seeds" in ended.stdout
@@ -105,11 +114,11 @@ def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.Monkey
 @pytest.mark.usefixtures("three_members")
 @pytest.mark.slow
 def test_trace_prints_a_whole_history_and_a_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    good = CliRunner().invoke(main, ["sim", "--seed", "4", "--seconds", "1", "--trace"])
+    good = CliRunner().invoke(main, ["simulate", "sim", "--seed", "4", "--seconds", "1", "--trace"])
     assert good.exit_code == 0
     assert good.output.count("\n") > 200
     monkeypatch.setattr(RaftEngine, "send_appends", lambda *_, **__: None)
-    bad = CliRunner().invoke(main, ["sim", "--seeds", "4-4", "--seconds", "1"])
+    bad = CliRunner().invoke(main, ["simulate", "sim", "--seeds", "4-4", "--seconds", "1"])
     assert bad.exit_code == 1
     assert "seed 4 violated liveness" in bad.output
 
@@ -128,7 +137,7 @@ def test_trace_prints_a_whole_history_and_a_violation_exits_with_1(monkeypatch: 
     ],
 )
 def test_conflicting_options_are_refused(options: list[str]) -> None:
-    refused = CliRunner().invoke(main, ["sim", *options])
+    refused = CliRunner().invoke(main, ["simulate", "sim", *options])
     assert refused.exit_code == 2
     assert "Usage" in refused.output
 
@@ -137,8 +146,8 @@ def test_conflicting_options_are_refused(options: list[str]) -> None:
 def test_parallel_jobs_stop_after_the_given_minutes_and_their_tally_can_be_summed_as_json(tmp_path: Path) -> None:
     tallies = tmp_path / "tallies"
     options = ["--seeds", "0-1000000", "--minutes", "0.0001", "--seconds", "1", "--jobs", "2", "--tally", str(tallies)]
-    assert CliRunner().invoke(main, ["sim", *options]).exit_code == 0
-    summed = CliRunner().invoke(main, ["sim", "--sum", "--tally", str(tallies), "--json"])
+    assert CliRunner().invoke(main, ["simulate", "sim", *options]).exit_code == 0
+    summed = CliRunner().invoke(main, ["simulate", "sim", "--sum", "--tally", str(tallies), "--json"])
     assert msgspec.json.decode(summed.output, type=SeedBatchResults) == campaign.sum_results_file(tallies)
     assert campaign.sum_results_file(tallies).seeds == 2
 

@@ -16,6 +16,6 @@ from tests.parts import SIM_SEED
 )
 def test_no_two_stewards_work_on_one_key_in_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED])
-    ended = CliRunner().invoke(main, ["slices", "--seeds", f"{first}-{first + seeds - 1}"])
+    ended = CliRunner().invoke(main, ["simulate", "slices", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "shares" in ended.output

@@ -123,7 +123,7 @@ def test_the_rotation_of_a_key_sees_the_simulated_date(capfd):
 
 @pytest.mark.exhaustive
 def test_a_violation_prints_the_command_that_repeats_it():
-    words = ["whole", "--seeds=1", "--seconds=1", f"--with={ONE_FOLDER}", "--with=recovery"]
+    words = ["simulate", "whole", "--seeds=1", "--seconds=1", f"--with={ONE_FOLDER}", "--with=recovery"]
     first = CliRunner().invoke(main, [*words, "--mutant", "lets a mirror fall behind"])
     again = CliRunner().invoke(main, shlex.split(first.stderr.partition("To repeat it: trilith chaos ")[2]))
     assert (first.exit_code, again.exit_code) == (1, 1)
@@ -133,7 +133,7 @@ def test_a_violation_prints_the_command_that_repeats_it():
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seconds", [0, 4])
 def test_a_seed_without_a_fault_says_so(seconds):
-    words = ["whole", "--seed=1003", f"--seconds={seconds}", f"--with={ONE_FOLDER}", "--with=wrong-clock"]
+    words = ["simulate", "whole", "--seed=1003", f"--seconds={seconds}", f"--with={ONE_FOLDER}", "--with=wrong-clock"]
     result = CliRunner().invoke(main, words)
     assert (result.exit_code, "no fault was injected for seed 1003" in result.stderr) == (0, seconds == 0)
 
@@ -143,7 +143,7 @@ def test_a_seed_without_a_fault_says_so(seconds):
 def test_a_terminated_run_ends_its_seed_and_removes_its_folder(send):
     seed = 3 * (10**9 + os.getpid())
     folder = Path(f"/dev/shm/trilith-seed-{seed}")
-    command = [sys.executable, "-m", "chaos", "whole", f"--seed={seed}", "--seconds=100000"]
+    command = [sys.executable, "-m", "chaos", "simulate", "whole", f"--seed={seed}", "--seconds=100000"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, start_new_session=True) as run:
         block_until((folder / "host-1").exists, timeout_s=120)
         send(run.pid, signal.SIGTERM)
@@ -154,7 +154,7 @@ def test_a_terminated_run_ends_its_seed_and_removes_its_folder(send):
 @pytest.mark.exhaustive
 def test_a_killed_seed_fails_with_that_cause_and_without_a_rate():
     seed = 3 * (10**9 + os.getpid())
-    command = [sys.executable, "-m", "chaos", "whole", f"--seed={seed}", "--seconds=100000"]
+    command = [sys.executable, "-m", "chaos", "simulate", "whole", f"--seed={seed}", "--seconds=100000"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as run:
         block_until(Path(f"/dev/shm/trilith-seed-{seed}/host-1").exists, timeout_s=120)
         os.kill(only_child(only_child(run.pid)), signal.SIGKILL)
@@ -167,7 +167,9 @@ def test_a_killed_seed_fails_with_that_cause_and_without_a_rate():
 @pytest.mark.exhaustive
 def test_a_run_reports_its_digest_as_json_and_removes_the_folder_of_a_killed_run():
     (left := Path(f"/dev/shm/trilith-seed-{3 * (10**9 + os.getpid())}/host-1")).mkdir(parents=True)
-    result = CliRunner().invoke(main, ["whole", "--seed=1003", "--seconds=0", f"--with={ONE_FOLDER}", "--json"])
+    result = CliRunner().invoke(
+        main, ["simulate", "whole", "--seed=1003", "--seconds=0", f"--with={ONE_FOLDER}", "--json"]
+    )
     assert f"digest {json.loads(result.stdout)['digests']['1003']}:" in result.stderr
     assert not left.parent.exists()
 
@@ -193,7 +195,7 @@ def test_given_choices_replace_those_of_the_seed():
     "words", ["--with=one-folder --with=cut-links", "--seeds=0", "--seed=1 --seeds=2", "--mutant=x", "--seconds=nan"]
 )
 def test_impossible_options_are_refused(words):
-    assert CliRunner().invoke(main, ["whole", *words.split()]).exit_code == 2
+    assert CliRunner().invoke(main, ["simulate", "whole", *words.split()]).exit_code == 2
 
 
 @pytest.mark.exhaustive

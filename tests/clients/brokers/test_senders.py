@@ -113,7 +113,7 @@ async def test_each_event_arrives_in_order_across_a_restart(broker):
     async with running_site() as site:
         files = ["--ca", str(broker.folder / "server.crt"), "--certificate", str(broker.folder / "client.pem")]
         await site.trilith(
-            "target", "add", "broker", broker.url, "--user", USER, *files, TRILITH_TARGET_SECRET=PASSWORD
+            "target", "add", "broker", broker.url, "--login", USER, *files, TRILITH_TARGET_SECRET=PASSWORD
         )
         await site.trilith("target", "test", "broker")
         assert (await site.s3("PUT", "/default?notification", configuration(rule("broker")))).status == 200

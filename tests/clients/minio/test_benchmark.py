@@ -21,7 +21,9 @@ pytestmark = pytest.mark.clients
 
 
 def compare(folder, *arguments):
-    return CliRunner().invoke(main, ["minio", *arguments, "--rounds=1", "--seconds=0.1", f"--folder={folder}"])
+    return CliRunner().invoke(
+        main, ["measure", "minio", *arguments, "--rounds=1", "--seconds=0.1", f"--folder={folder}"]
+    )
 
 
 def assert_nothing_is_left(folder):
@@ -74,7 +76,17 @@ def test_a_missing_requirement_is_named(user, message, tmp_path, monkeypatch):
     ids=["while a host starts", "under load"],
 )
 def test_ctrl_c_leaves_nothing_behind(table, file, tmp_path):
-    line = [sys.executable, "-P", "-m", "chaos", "minio", f"--table={table}", "--seconds=1", f"--folder={tmp_path}"]
+    line = [
+        sys.executable,
+        "-P",
+        "-m",
+        "chaos",
+        "measure",
+        "minio",
+        f"--table={table}",
+        "--seconds=1",
+        f"--folder={tmp_path}",
+    ]
     with subprocess.Popen(line, process_group=0) as process:
         try:
             block_until(lambda: any(tmp_path.glob(f"*/*/{file}")))

@@ -240,7 +240,7 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
             await saved(members, tmp_path / "nowhere" / "file")
         (tmp_path / "kept").write_text("kept")
         for name in ("file", "kept"):
-            command = [sys.executable, "-P", "-m", "api.cli.main", "snapshot", "save", str(tmp_path / name)]
+            command = [sys.executable, "-P", "-m", "api.cli.main", "backup", "add", str(tmp_path / name)]
             done = await trio.run_process(
                 [*command, "--force", "--dir", members.config.base],
                 capture_stderr=True,

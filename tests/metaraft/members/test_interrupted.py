@@ -18,7 +18,7 @@ from tests.polling import TIMEOUT_S
 @pytest.mark.parametrize(
     "command",
     [
-        ["snapshot", "save", "file"],
+        ["backup", "add", "file"],
         ["member", "replace", "meta-3"],
         ["level"],
     ],

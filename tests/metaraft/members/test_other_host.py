@@ -64,7 +64,7 @@ def _start(processes: Processes, there: Path, words: list[str]) -> None:
 
 async def _move(config: Config, processes: Processes, there: Path, address: str) -> str:
     """All steps, as the operator would type them; returns the last messages."""
-    words = ["member", "replace", MOVED, "--address", address, "--other-host", "--yes", "--dir", config.base]
+    words = ["member", "replace", MOVED, "--socket", address, "--other-host", "--yes", "--dir", config.base]
     async with await trio.open_file(there / "said", "w+") as messages, trio.open_nursery() as nursery:
         nursery.start_soon(partial(trio.run_process, [*TRILITH, *words], stderr=messages.wrapped))
 

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 import trio
 
-from api.cli.metadata.member import replace
 from api.host.admin.replace_member import describe_folder_change, describe_required_voters
 from cluster.config import FILE_NAME, Config, MemberConfig, UnixAddress
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -296,15 +295,6 @@ async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_con
 def test_the_plan_describes_what_happens_to_the_folder(tmp_path: Path) -> None:
     assert "is renamed, not deleted" in describe_folder_change(tmp_path, is_resumed=False)
     assert "another host" not in describe_folder_change(tmp_path / "gone", is_resumed=True)  # it was renamed already
-
-
-def test_previous_names_of_options_have_the_same_effect_and_are_hidden() -> None:
-    new = replace.make_context("replace", ["meta-1", "--other-host", "--new-successor"])
-    old = replace.make_context("replace", ["meta-1", "--elsewhere", "--anew"])
-    assert old.params == new.params
-    assert old.params["other_host"] is old.params["new_successor"] is True
-    assert "--elsewhere" not in old.get_help()
-    assert "--anew" not in old.get_help()
 
 
 def test_a_plan_written_by_an_older_program_is_read() -> None:

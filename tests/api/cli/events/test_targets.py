@@ -37,7 +37,7 @@ async def test_credentials_reach_the_target_and_neither_the_rows_nor_a_listing(t
         secret = added.stderr.split()[-1]
         assert secret.startswith("whsec_")
         await site.trilith("target", "test", "hook")
-        changed = await site.trilith("target", "set", "hook", "--user", "", TRILITH_TARGET_SECRET="hunter3")
+        changed = await site.trilith("target", "set", "hook", "--login", "", TRILITH_TARGET_SECRET="hunter3")
         await site.trilith("target", "test", "hook")
         assert [(one.path, one.headers["authorization"]) for one in site.inbox.taken] == [
             ("/events?a=b", f"Basic {base64.b64encode(b'me:hunter@2').decode()}"),
@@ -69,19 +69,21 @@ async def test_credentials_reach_the_target_and_neither_the_rows_nor_a_listing(t
 async def test_notify_adds_a_target_once_and_replaces_its_own_rule():
     async with running_site(steward=False) as site:
         url = site.inbox.url
-        await site.trilith("notify", "missing", url, code=3)
-        await site.trilith("notify", "default", url, "--events", "made", code=1)
+        await site.trilith("notification", "add", "missing", url, code=3)
+        await site.trilith("notification", "add", "default", url, "--events", "made", code=1)
         assert await site.json("target", "ls") == {"targets": []}
 
         first = await site.json("notification", "add", "default", url)
-        again = await site.json("notify", "default", url, "--events", "tagged")
+        again = await site.json("notification", "add", "default", url, "--events", "tagged")
         assert (first["arn"], "signing_secret" in first, "signing_secret" in again) == (again["arn"], True, False)
         assert [one["events"] for one in again["rules"]] == [["s3:ObjectTagging:*"]]
-        listed = (await site.trilith("notify", "default", first["target"], "--prefix", "a/")).stdout.splitlines()
+        listed = (
+            await site.trilith("notification", "add", "default", first["target"], "--prefix", "a/")
+        ).stdout.splitlines()
         assert listed[1].endswith(f"s3:LifecycleExpiration:* of a/* -> {first['target']}")
         assert (await site.trilith("notification", "list", "default")).stdout.splitlines() == listed
         for line in listed:
             last = await site.trilith("notification", "remove", "default", line.partition(":")[0])
         assert last.stdout == "default sends no notifications\n"
-        await site.trilith("notify", "default", "--remove", "x", code=3)
-        await site.trilith("notify", "default", "x", code=3)
+        await site.trilith("notification", "remove", "default", "x", code=3)
+        await site.trilith("notification", "add", "default", "x", code=3)

@@ -30,8 +30,8 @@ OLD = "0123456789abcdef"
 
 
 def run(*arguments: object, code: int = 0) -> Result:
-    """`trilith snapshot ...`"""
-    done = CliRunner().invoke(main, ["snapshot", *map(str, arguments)])
+    """`trilith backup ...`"""
+    done = CliRunner().invoke(main, ["backup", *map(str, arguments)])
     assert done.exit_code == code, (arguments, done.output, done.exception)
     return done
 

@@ -58,10 +58,10 @@ async def test_each_version_shows_how_it_is_stored(tmp_path, monkeypatch):
 
         async def show(version, *options):
             """Wait until the last replica has arrived, and return the output."""
-            command = "stat", "--chunks", "default/a", "--version", version, *options
+            command = "stat", "--chunks", "default/a", "--version-id", version, *options
             return (await until(lambda: trilith(*command, code=None), lambda done: done.exit_code != 8)).stdout
 
-        await trilith("versioning", "default", "enable")
+        await trilith("bucket", "set", "default", "--versioning")
         empty, inline = await put(b""), await put(b"small")
         encrypted = await put(random_bytes(5000), "--customer-key", str(key))
         await cluster.done("PUT", "/buckets/default/compression", {"compress": True})

@@ -52,7 +52,7 @@ async def test_the_verbs_of_bucket_and_their_predecessors_agree():
         assert (await trilith("bucket", "ls")).stdout == (await trilith("ls")).stdout
         for flag, state in (("--versioning", "enabled"), ("--no-versioning", "suspended")):
             assert (await trilith("bucket", "set", "one", flag)).stdout == f"one\n  versioning {state}\n"
-            assert (await trilith("versioning", "one")).stdout == f"versioning is {state}\n"
+            assert f"  versioning {state}\n" in (await trilith("bucket", "show", "one")).stdout
         await trilith("cp", __file__, "one/k")
         assert (await trilith("ls", "-l", "one")).stdout.split()[2:] == ["STANDARD", "k"]
         assert "has passed" in (await trilith("lifecycle", "add", "two", "--expire-date", "2020-01-01")).stderr

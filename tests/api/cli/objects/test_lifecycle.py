@@ -83,13 +83,13 @@ async def test_rules_are_added_shown_and_removed(tmp_path):
         async def lifecycle(*words, code=0):
             return (await trilith("lifecycle", words[0], "default", *words[1:], code=code)).output
 
-        await lifecycle("show", code=3)
+        await lifecycle("list", code=3)
         await lifecycle("set", "--expire-days", "9", "--prefix", "logs/")
         await lifecycle("set", "--expire-markers", "--abort-uploads-days", "2")
-        await lifecycle("set", "--id", "big", "--tag", "a=b=c", "--larger-than", "1K", "--expire-date", "2030-01-01")
+        await lifecycle("set", "--rule", "big", "--tag", "a=b=c", "--larger-than", "1K", "--expire-date", "2030-01-01")
         changed = await lifecycle("set", "--expire-days", "30", "--prefix", "logs/", "--keep-versions", "3")
         assert "replacing logs/*: delete objects after 9 days" in changed
-        assert (await lifecycle("show")).splitlines()[:3] == [
+        assert (await lifecycle("list")).splitlines()[:3] == [
             "logs/*: delete objects after 30 days; remove old versions but the newest 3",
             "all: remove delete markers that hide nothing; abort uploads after 2 days",
             "big (for a=b=c >1024B): delete objects from 2030-01-01 on",
@@ -99,15 +99,15 @@ async def test_rules_are_added_shown_and_removed(tmp_path):
         stale = await cluster.call("DELETE", "/buckets/default/lifecycle", headers={"if-match": "0"})
         assert stale.status == 412
 
-        saved = await lifecycle("show", "--json")
+        saved = await lifecycle("list", "--json")
         (tmp_path / "saved").write_text(saved)
-        await lifecycle("remove", "--id", "big")
-        await lifecycle("remove", "--id", "big", code=3)
-        assert "big" not in await lifecycle("show")
+        await lifecycle("remove", "--rule", "big")
+        await lifecycle("remove", "--rule", "big", code=3)
+        assert "big" not in await lifecycle("list")
         await lifecycle("remove")
-        await lifecycle("show", code=3)
+        await lifecycle("list", code=3)
         await lifecycle("set", str(tmp_path / "saved"))
-        assert json.loads(await lifecycle("show", "--json"))["config"] == json.loads(saved)["config"]
+        assert json.loads(await lifecycle("list", "--json"))["config"] == json.loads(saved)["config"]
         for wrong in ((), ("--prefix", "a"), ("--expire-days", "0"), (str(tmp_path / "saved"), "--prefix", "a")):
             await lifecycle("set", *wrong, code=2)
         assert "--prefix is empty" in await lifecycle("set", "--expire-days", "1", "--prefix", "", code=2)
@@ -117,7 +117,7 @@ async def test_a_plan_lists_what_would_go_and_changes_nothing(monkeypatch):
     monkeypatch.setattr(scan, "STEP_ROWS", 2)
     monkeypatch.setattr(lifecycles, "PLAN_STEPS_MAX", 1)
     async with commands() as (trilith, cluster):
-        await trilith("versioning", "default", "enable")
+        await trilith("bucket", "set", "default", "--versioning")
         for key in ("a/1", "a/1", "a/1", "a/2", "b"):
             await cluster.put(f"/objects/{key}", b"12345")
         plan = ("lifecycle", "plan", "default", "--prefix", "a/", "--expire-days", "3", "--keep-versions", "1")

@@ -16,7 +16,7 @@ async def test_a_bucket_gets_object_lock_only_after_a_confirmation() -> None:
         line = "object lock is on; new versions get governance retention for 30 days\n"
         assert (await trilith("lock", "show", "default")).stdout == line
         assert line in (await trilith("bucket", "show", "default")).stdout
-        assert "has object lock" in (await trilith("versioning", "default", "suspend", code=1)).stderr
+        assert "has object lock" in (await trilith("bucket", "set", "default", "--no-versioning", code=1)).stderr
         assert "the key is missing" in (await trilith("lock", "clear", "default/", code=2)).stderr
         assert "without a default retention" in (await trilith("lock", "clear", "default")).stdout
 

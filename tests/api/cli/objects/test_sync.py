@@ -331,12 +331,12 @@ async def test_objects_are_found_and_counted(tmp_path: Path) -> None:
         await trilith("put", "-r", str(tree), "default/in")
         for words, keys in (
             ((), ["in/a.txt", "in/deep/b ü.txt"]),
-            (("--name", "a.*"), ["in/a.txt"]),
+            (("--match", "a.*"), ["in/a.txt"]),
             (("--path", "*/deep/*"), ["in/deep/b ü.txt"]),
             (("--larger", "3"), ["in/deep/b ü.txt"]),
             (("--smaller", "4"), ["in/a.txt"]),
             (("--older", "1d"), []),
-            (("--newer", "1d", "--name", "b*"), ["in/deep/b ü.txt"]),
+            (("--newer", "1d", "--match", "b*"), ["in/deep/b ü.txt"]),
         ):
             assert (await trilith("find", "default", *words)).stdout.splitlines() == [f"default/{key}" for key in keys]
         found = json.loads((await trilith("find", "default/in/d", "--json")).stdout)["objects"]

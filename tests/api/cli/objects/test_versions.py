@@ -49,20 +49,6 @@ def test_versions_are_listed_with_their_ids_page_by_page() -> None:
     assert shown["prefixes"] == ["b/"]
 
 
-def test_versioning_is_shown_enabled_and_suspended() -> None:
-    for words, method, body, state in [
-        ((), "GET", b"", "off"),
-        (("enable",), "PUT", b'{"versioning":"enabled"}', "enabled"),
-        (("suspend",), "PUT", b'{"versioning":"suspended"}', "suspended"),
-    ]:
-        with scripted(json_response(versioning=state)) as script:
-            assert run_on(script, "versioning", "box", *words).stdout == f"versioning is {state}\n"
-        assert (requests(script), script.seen[0].body) == ([f"{method} /buckets/box/versioning"], body)
-        with scripted(json_response(versioning=state)) as script:
-            shown = json.loads(run_on(script, "versioning", "box", *words, "--json").stdout)
-        assert shown == {"bucket": "box", "versioning": state}
-
-
 def test_the_version_option_is_sent(tmp_path: Path) -> None:
     file = tmp_path / "file"
     for words, step, expected in [
@@ -74,7 +60,7 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
     ]:
         first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] if words[0] in ("cp", "rm") else []
         with scripted(*[step] * (1 + len(first))) as script:
-            assert run_on(script, *words, "--version", "00ff").exit_code == 0
+            assert run_on(script, *words, "--version-id", "00ff").exit_code == 0
         assert requests(script) == [*first, expected]
         assert script.seen[-1].header("X-Copy-Source-Version") == ("00ff" if words[0] == "cp" else "")
 
@@ -83,14 +69,13 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
     "words",
     [
         ("ls", "--versions"),
-        ("get", "-r", "box/a", "folder", "--version", "00ff"),
-        ("cp", "-r", "box/a", "box/b", "--version", "00ff"),
-        ("rm", "-r", "box/a", "--version", "00ff"),
-        ("stat", "box", "--version", "00ff"),
-        ("versioning", "box", "off"),
+        ("get", "-r", "box/a", "folder", "--version-id", "00ff"),
+        ("cp", "-r", "box/a", "box/b", "--version-id", "00ff"),
+        ("rm", "-r", "box/a", "--version-id", "00ff"),
+        ("stat", "box", "--version-id", "00ff"),
         ("put", "file", "box/a", "--part-size", "many"),
         ("put", "file", "box/a", "--jobs", "0"),
-        ("uploads", "abort", "box", "a"),
+        ("uploads", "remove", "box", "a"),
     ],
 )
 def test_contradictory_and_invalid_options_are_usage_errors(words: tuple[str, ...]) -> None:
@@ -106,10 +91,10 @@ def test_uploads_are_listed_and_aborted() -> None:
     with scripted(json_response(uploads=[entry], **NOTHING)) as script:
         assert json.loads(run_on(script, "uploads", "ls", "box", "--json").stdout) == {"uploads": [entry]}
     with scripted(answering(204)) as script:
-        assert run_on(script, "uploads", "abort", "box", "a ü", "cafe").stdout == "aborted cafe of box/a ü\n"
+        assert run_on(script, "uploads", "remove", "box", "a ü", "cafe").stdout == "aborted cafe of box/a ü\n"
     assert requests(script) == ["DELETE /buckets/box/uploads/cafe?key=a%20%C3%BC"]
     with scripted(answering(404, error("NoSuchUpload"))) as script:
-        assert run_on(script, "uploads", "abort", "box", "a", "cafe").exit_code == 3
+        assert run_on(script, "uploads", "remove", "box", "a", "cafe").exit_code == 3
 
 
 def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() -> None:

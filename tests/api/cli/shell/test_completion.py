@@ -34,9 +34,9 @@ def complete(*words: str, **environment: str) -> list[str]:
     [
         (("sta",), ["plain,standby", "plain,stat", "plain,status"]),
         (("ls", "--vers"), ["plain,--versions"]),
-        (("node", "re"), ["plain,remove", "plain,replace", "plain,restart"]),
+        (("disk", "re"), ["plain,remove", "plain,replace"]),
         (("member", "move-leader", "--di"), ["plain,--dir"]),  # a program of another package
-        (("versioning", "box", "en"), ["plain,enable"]),
+        (("up", "--transport", "t"), ["plain,tcp"]),
         (("put", "a"), ["file,"]),
         (("sync", "./a"), ["file,"]),
         (("sync", "nothing"), ["file,"]),

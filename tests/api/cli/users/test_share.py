@@ -22,7 +22,7 @@ def share(script: Script, *arguments: str) -> Result:
 
 def test_a_link_is_printed_if_the_object_exists() -> None:
     with scripted(answering(200, b"{}")) as script:
-        done = share(script, "photos/cat.jpg", "--version", "v1")
+        done = share(script, "photos/cat.jpg", "--version-id", "v1")
     assert done.exit_code == 0, done.output
     assert script.seen[0].target == "/buckets/photos/objects/cat.jpg?metadata=&version=v1"
     assert done.stdout.startswith(f"{script.endpoint}/photos/cat.jpg?X-Amz-Algorithm=")
@@ -55,7 +55,7 @@ def test_wrong_options_are_refused_with_the_way_out() -> None:
         (["photos", "--public"], "or photos/ for the whole bucket"),
         (["photos/cat", "--expires", "1"], "not a duration such as 15m"),
         (["photos"], "write BUCKET/KEY"),
-        (["photos/cat", "--put", "--version", "v1"], "leave out --version"),
+        (["photos/cat", "--put", "--version-id", "v1"], "leave out --version-id"),
     ):
         done = CliRunner().invoke(main, ["share", *arguments, "--endpoint", "https://s3.test"], env=KEYS)
         assert done.exit_code == 2

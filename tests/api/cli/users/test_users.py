@@ -50,7 +50,7 @@ def test_a_generated_key_is_shown_once() -> None:
 
 
 def test_a_given_secret_key_is_sent_and_not_shown(secret_file: Path) -> None:
-    given = ["--access-key", "AK", "--id", "the-id", "--display-name", "Ann ü", "--email", "a@b"]
+    given = ["--access-key", "AK", "--canonical-id", "the-id", "--display-name", "Ann ü", "--email", "a@b"]
     for source, standard_input in ((str(secret_file), None), ("-", SECRET), ("-", SECRET + "\nmore")):
         answer = created(name="ann", id="the-id", display_name="Ann ü", email="a@b", access_key="AK")
         with scripted(answer) as script:
@@ -83,19 +83,19 @@ def test_an_invalid_secret_file_is_refused_before_anything_is_sent(tmp_path: Pat
     (tmp_path / "secret").write_text(text)
     with scripted(created()) as script:
         for source, given in ((str(tmp_path / "secret"), None), ("-", text)):
-            done = run_on(script, "user", "key", "add", "ann", "--secret-key-file", source, given=given)
+            done = run_on(script, "key", "add", "ann", "--secret-key-file", source, given=given)
             assert done.exit_code == 1
             assert "BadSecret" in done.stderr
             assert SECRET not in done.output
         missing = run_on(script, "user", "add", "ann", "--secret-key-file", str(tmp_path / "none"))
         assert missing.exit_code == 3
         assert script.seen == []
-        assert run_on(script, "user", "key", "add", "ann").exit_code == 0  # the one request that the script expects
+        assert run_on(script, "key", "add", "ann").exit_code == 0  # the one request that the script expects
 
 
 def test_keys_and_users_are_added_and_removed(secret_file: Path) -> None:
     with scripted(created(user="a/b", access_key="AK")) as script:
-        done = run_on(script, "user", "key", "add", "a/b", "--access-key", "AK", "--secret-key-file", str(secret_file))
+        done = run_on(script, "key", "add", "a/b", "--access-key", "AK", "--secret-key-file", str(secret_file))
     assert (done.exit_code, script.seen[0].target) == (0, "/users/a%2Fb/keys")
     assert sent(script) == {"access_key": "AK", "secret_key": SECRET}
     assert SECRET not in done.output
@@ -138,7 +138,7 @@ def test_all_pages_are_listed_with_permissions_and_keys() -> None:
 
 def test_permissions_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
     options = ["--bucket", "photos", "--bucket", "music/2026/", "--permissions", "read, Write", "--expires", "30d"]
-    for arguments in (["user", "add"], ["key", "add"], ["user", "key", "add"]):
+    for arguments in (["user", "add"], ["key", "add"]):
         with scripted(created(access_key="a")) as script:
             done = run_on(script, *arguments, "app", *options)
         assert done.exit_code == 0, done.output
@@ -237,7 +237,7 @@ def test_each_command_has_a_help_text() -> None:
 
 def test_a_warning_about_a_key_goes_to_standard_error() -> None:
     with scripted(created(access_key="a", warning="app lacks read")) as script:
-        done = run_on(script, "user", "key", "add", "app")
+        done = run_on(script, "key", "add", "app")
     assert (done.exit_code, done.stderr, "lacks" in done.stdout) == (0, "warning: app lacks read\n", False)
 
 

@@ -23,7 +23,7 @@ def config(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Config:
 
 
 def run(config: Config, *arguments: str) -> Result:
-    return CliRunner().invoke(main, ["node", "add", *arguments, "--dir", config.base])
+    return CliRunner().invoke(main, ["disk", "add", *arguments, "--dir", config.base])
 
 
 @pytest.mark.exhaustive
@@ -41,7 +41,7 @@ def test_a_node_of_a_stopped_cluster_joins_at_its_next_start(config: Config) -> 
         ("chunk-2", 100),
         ("chunk-3", 7),
     ]
-    again = run(config, "chunk-3")
+    again = run(config, "--name", "chunk-3")
     assert (again.exit_code, "NameTaken" in again.output) == (1, True)
 
 
@@ -56,7 +56,7 @@ def test_a_stopped_cluster_does_not_take_the_disk_of_a_removed_node(config: Conf
         "chunk-4",
         "chunk-5",
     ]
-    for arguments in (["chunk-3"], ["chunk-9", "--directory", str(folder)]):
+    for arguments in (["--name", "chunk-3"], ["--name", "chunk-9", str(folder)]):
         refused = run(config, *arguments)
         assert "chunk-3 is a disk already, and can only be added back while the cluster" in refused.output
     assert (folder / "format").read_bytes() == disk
@@ -66,7 +66,7 @@ def test_a_stopped_cluster_does_not_take_the_disk_of_a_removed_node(config: Conf
 def test_a_plan_refuses_the_folders_that_the_command_refuses(config: Config) -> None:
     for folder, code in ((FILE_NAME, "PrepareFailed"), (".", "PrepareFailed"), ("meta-1", "DiskInUse")):
         for options in (["--plan"], []):
-            done = run(config, "--directory", str(config.path(folder)), *options)
+            done = run(config, str(config.path(folder)), *options)
             assert (done.exit_code, code in done.stderr) == (1, True), done.output
     assert run(config, "--plan").exit_code == 0
     assert not config.path("chunk-3").exists()

@@ -25,8 +25,8 @@ from tests.polling import until
 
 
 def node(folder: Path, *words: str) -> Result:
-    """Run `trilith node`."""
-    return CliRunner().invoke(main, ["node", *words, "--dir", str(folder)])
+    """Run `trilith process`."""
+    return CliRunner().invoke(main, ["process", *words, "--dir", str(folder)])
 
 
 @pytest.mark.probe

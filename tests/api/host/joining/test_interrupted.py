@@ -72,7 +72,7 @@ def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, 
     (tmp_path / "secret").write_text("0123456789abcdef" * 2)
     os.mkfifo(tmp_path / FILE_NAME)  # as above
     options = ("--hosts", f"first,{socket.gethostname()}", "--secret-file", str(tmp_path / "secret"))
-    with started("host", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
+    with started("autojoin", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
         [supervisor] = children_of(host.pid)
         assert exit_code_after(host, number) == CommandExit.OK
         assert process_start_time(supervisor) is None

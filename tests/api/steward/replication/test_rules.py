@@ -135,8 +135,8 @@ async def test_one_command_replicates_shows_and_removes():
         trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": near.access.endpoint})
         for key in ("a/1", "b/1"):
             await near.cluster.put(f"/objects/{key}", b"12345")
-        assert "no S3 target 'typo'" in (await trilith("replicate", "default", "typo", code=3)).output
-        assert (await trilith("replicate", "default")).output == "default is not replicated\n"
+        assert "no S3 target 'typo'" in (await trilith("replication", "add", "default", "typo", code=3)).output
+        assert (await trilith("replication", "list", "default")).output == "default is not replicated\n"
         assert "enabled versioning" in (await trilith("replication", "add", "default", "far", "--prefix", "a/")).output
         status = (await near.cluster.call("GET", "/status", app=near.cluster.apps.operator)).json
         assert "replication of default to far: searching for existing versions" in status["notes"]
@@ -148,12 +148,12 @@ async def test_one_command_replicates_shows_and_removes():
         assert [*await far.history()] == ["a/1"]
         await far.cluster.put("/buckets/data/quota", b'{"bytes_max": 6}')
         await near.cluster.put("/objects/a/2", b"12345")
-        failed = (await trilith("replicate", "default", "--wait", code=1)).output
+        failed = (await trilith("replication", "list", "default", "--wait", code=1)).output
         assert re.search(r"1 version \(5 B\) and \d+ s behind, 1 failed.*a/2 \(\w+\): QuotaExceeded", failed, re.DOTALL)
         async with served(near.cluster, operator=True) as operator:
             targets = (await trilith("target", "list", "--endpoint", operator.endpoint)).stdout
         assert "\n  default: 1 version (5 B) and " in targets
-        assert (await trilith("replicate", "default", "far", "--remove")).output == "default is not replicated\n"
+        assert (await trilith("replication", "remove", "default", "far")).output == "default is not replicated\n"
         await trilith("replication", "add", "default", "far")
         assert (await trilith("replication", "rm", "default")).output == "default is not replicated\n"
 
@@ -185,19 +185,21 @@ async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
         assert not code(await ann("PUT", "/anns?replication", document(silent)))
         assert silent.encode() in (await ann("GET", "/anns?replication")).body
         await near.cluster.start("steward-1")
-        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "--wait", code=1)).stdout
+        assert "without SSE-KMS objects" in (await trilith("replication", "list", "anns", "--wait", code=1)).stdout
         assert [*await far.history()] == ["plain"]
 
         await near.ok("PUT", "/anns?replication", document(silent))
         assert not code(await ann("PUT", "/anns?replication", document(silent)))  # changes nothing
-        assert "SSE-KMS" not in (await trilith("replicate", "anns", "--wait")).stdout
+        assert "SSE-KMS" not in (await trilith("replication", "list", "anns", "--wait")).stdout
         assert [*await far.history()] == ["plain", "secret"]
 
         assert not code(await ann("PUT", "/anns?replication", document(silent.replace(">x<", ">renamed<"))))
         await near.ok("PUT", "/anns/still", b"3", {"x-amz-server-side-encryption": "aws:kms"})
-        assert "SSE-KMS" not in (await trilith("replicate", "anns", "--wait")).stdout
+        assert "SSE-KMS" not in (await trilith("replication", "list", "anns", "--wait")).stdout
         assert await far.body("still") == b"3"
-        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "far", "--prefix", "a/")).stdout
+        assert (
+            "without SSE-KMS objects" in (await trilith("replication", "add", "anns", "far", "--prefix", "a/")).stdout
+        )
         await near.ok("PUT", "/anns/withheld", b"4", {"x-amz-server-side-encryption": "aws:kms"})
         verified = await trilith("replication", "verify", "anns", "--repair", code=1)
         assert "1 encrypted version left out" in verified.stdout

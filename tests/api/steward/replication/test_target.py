@@ -16,7 +16,7 @@ async def test_add_and_test_warn_unless_the_bucket_is_known_to_have_versioning()
         trilith, at = Trilith(NO_KEYS | keys), ("--endpoint", operator.endpoint)
 
         async def warnings(name, bucket, code=0):
-            added = await trilith("target", "add", name, f"s3+{near.url}/{bucket}", "--user", ACCESS, *at)
+            added = await trilith("target", "add", name, f"s3+{near.url}/{bucket}", "--login", ACCESS, *at)
             assert added.stdout == f"arn:aws:s3:::{name}\n"
             return added.stderr, (await trilith("target", "test", name, *at, code=code)).stderr
 

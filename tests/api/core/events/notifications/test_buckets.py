@@ -60,7 +60,7 @@ async def test_rules_are_read_back_as_written_and_a_refusal_changes_nothing():
 
         assert "TargetInUse" in (await site.trilith("target", "remove", "hook", code=1)).stderr
         await site.trilith("target", "remove", "other", "--force")
-        assert [one["id"] for one in (await site.json("notify", "default", "--remove", "2"))["rules"]] == ["3"]
+        assert [one["id"] for one in (await site.json("notification", "remove", "default", "2"))["rules"]] == ["3"]
         await site.s3("PUT", PATH, configuration())
         assert inner(await site.s3("GET", PATH)) == ""
         await site.trilith("target", "remove", "hook")
@@ -127,7 +127,7 @@ async def test_rules_that_are_added_at_the_same_time_all_stay():
         async with trio.open_nursery() as nursery:
             for name in "abcde":
                 nursery.start_soon(add, name)
-        assert sorted(one["id"] for one in (await site.json("notify", "default"))["rules"]) == [*"abcde"]
+        assert sorted(one["id"] for one in (await site.json("notification", "list", "default"))["rules"]) == [*"abcde"]
 
 
 async def test_below_level_3_there_are_no_rules_and_no_targets():

@@ -92,9 +92,9 @@ async def test_a_failing_target_delays_no_other_and_loses_nothing_when_it_moves(
         dead, healthy, moved = site.inbox, await site.another_inbox(), await site.another_inbox()
         dead.is_down = True
         await site.trilith("target", "add", "a-dead", dead.url)
-        warned = await site.trilith("notify", "default", "a-dead")
+        warned = await site.trilith("notification", "add", "default", "a-dead")
         assert "warning: the test event failed" in warned.stderr
-        await site.trilith("notify", "default", healthy.url, "--prefix", "in/", "--suffix", ".jpg")
+        await site.trilith("notification", "add", "default", healthy.url, "--prefix", "in/", "--suffix", ".jpg")
         for key in ("in/1.jpg", "in/2.png", "out/3.jpg", "in/4.jpg"):
             await site.s3("PUT", f"/default/{key}")
         await site.until(lambda: sorted(healthy.keys) == ["in/1.jpg", "in/4.jpg"])
@@ -119,7 +119,7 @@ async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_
         inbox = site.inbox
         inbox.rejects.append(hashlib.md5(b"poison").hexdigest())
         await site.trilith("target", "add", "hook", inbox.url)
-        await site.trilith("notify", "default", "hook")
+        await site.trilith("notification", "add", "default", "hook")
         assert "nothing was skipped" in (await site.trilith("target", "skip", "hook")).stdout
         for key, body in (("bad", "poison"), ("bad", "next"), ("good", "")):
             await site.s3("PUT", f"/default/{key}", body)
@@ -150,7 +150,7 @@ async def test_at_the_cap_a_target_is_told_what_it_has_missed():
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
     async with running_site(steward=False, limits=limits) as site:
         site.inbox.is_down = True
-        await site.trilith("notify", "default", site.inbox.url)
+        await site.trilith("notification", "add", "default", site.inbox.url)
         for number in range(20):
             await site.s3("PUT", f"/default/{number:02}")
         await site.cluster.start("steward-1")  # after the writes, so that the feed is trimmed once
@@ -169,7 +169,7 @@ async def test_at_the_cap_a_target_that_blocks_writes_misses_nothing():
     async with running_site(limits=limits) as site:
         site.inbox.is_down = True
         await site.trilith("target", "add", "hook", site.inbox.url, "--block-writes")
-        await site.trilith("notify", "default", "hook")
+        await site.trilith("notification", "add", "default", "hook")
         statuses = []
 
         async def put():
@@ -188,7 +188,7 @@ async def test_the_steward_names_a_wrong_cluster_key_and_follows_a_rotation():
         config, new = site.cluster.config, bytes(32)
         file = config.path(config.identity.cluster_key)
         write_cluster_keys(file, ClusterKeys(new))
-        secret = (await site.json("notify", "default", site.inbox.url))["signing_secret"]
+        secret = (await site.json("notification", "add", "default", site.inbox.url))["signing_secret"]
         await site.s3("PUT", "/default/key")
         assert "cluster key does not decrypt" in (await site.delivery(lambda one: one["failing"]))["error"]
 
@@ -222,7 +222,7 @@ async def test_a_webhook_with_one_worker_and_a_second_for_each_event_catches_up(
 
     async with running_site(steward=False) as site:
         (listener,) = await site.nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
-        await site.trilith("notify", "default", f"http://127.0.0.1:{listener.socket.getsockname()[1]}/")
+        await site.trilith("notification", "add", "default", f"http://127.0.0.1:{listener.socket.getsockname()[1]}/")
         for number in range(100):
             await site.cluster.put(f"/objects/{number}", b"x")
         await site.cluster.start("steward-1")

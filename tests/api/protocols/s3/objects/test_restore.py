@@ -94,7 +94,7 @@ async def test_a_rule_moves_an_object_into_an_archive_and_a_command_restores_it(
         rules = {"Status": "Enabled", "Filter": {"ObjectSizeGreaterThan": 0}, "Transition": transition}
         await site.cluster.call("PUT", "/buckets/default/lifecycle", json.dumps(rules).encode())
         await site.until(lambda: site.inbox.records)
-        assert "0 expired, 1 moved" in (await client.trilith("lifecycle", "show", "default")).output
+        assert "0 expired, 1 moved" in (await client.trilith("lifecycle", "list", "default")).output
         assert (await site.cluster.call("GET", "/objects/a")).status == 403
         await site.s3("PUT", "/default/warm")
         assert "is no archive" in (await client.trilith("thaw", "default/warm", code=1)).output

@@ -1,1 +1,0 @@
-"""Stubs for the modules of `api.backup`; see `api.legacy`."""
