@@ -22,7 +22,7 @@ jobs:
       # The tests create namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests check out earlier releases from the git history
           persist-credentials: false
