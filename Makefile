@@ -46,7 +46,7 @@ setup: $(TOOLS)
 
 INSTALL = set -o pipefail; $(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e
 
-$(INSTALLED): pyproject.toml constraints.txt
+$(INSTALLED): pyproject.toml constraints.txt cluster/role_path.py
 	@$(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 15))' 2>/dev/null \
 	  || { python=$$(sh .ci/find-python) && "$$python" -m venv --clear $(VENV); }
 	@echo 'installing into $(VENV), once:'

@@ -17,7 +17,6 @@ lazy import subprocess
 lazy import tempfile
 lazy import threading
 lazy import time
-lazy from importlib.util import find_spec
 
 __all__ = ["LocalCluster", "__version__", "main"]
 __version__ = "0.6.0"
@@ -25,7 +24,6 @@ __version__ = "0.6.0"
 _HERE = Path(__file__).absolute().parent
 # Falls back to the source tree.
 _PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)
-_ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
 _LOCAL_SETTINGS = """
 [timings]  # The only member has no rival in its election, so it need not wait.
@@ -147,26 +145,6 @@ def _load_cli() -> Callable[..., object]:
     from api.cli.main import main as command  # noqa: PLC0415 - needs the path
 
     return command
-
-
-def _find_role() -> None:
-    """Add Trilith's packages to the import path if this process is `python -P -m ROLE`.
-
-    `trilith.pth` calls this when Python starts. The child processes of a role, such as the verification of a mirror,
-    inherit the path.
-
-    An unrelated program may have the same name as a role. So the command line must contain a role's options, or no
-    other module with that name may exist. Without -P the latter cannot be checked, because the current directory is not
-    on the path yet.
-    """
-    module = sys.orig_argv[-len(sys.argv)]  # at this point, sys.argv is "-m" followed by the module's arguments
-    options = {word.partition("=")[0] for word in sys.argv}
-    if module in _ROLES and (
-        {"--config", "--node"} <= options or (sys.flags.safe_path and find_spec(module.partition(".")[0]) is None)
-    ):
-        # After PYTHONPATH, which may point to another copy of the packages.
-        sys.path.insert(sys.path.index(os.path.dirname(__file__)), _PACKAGES)
-        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), _PACKAGES)))
 
 
 if __name__ == "__main__":

@@ -1,11 +1,17 @@
 """`trilith chaos`: fault injection, simulation and benchmarks."""
 
 from collections.abc import Sequence
+from importlib.util import find_spec
 
 import click
 
 from api.cli.grammar import CommandGroup
-from chaos import bench_commands, fault_commands, fuzz_commands, sim_commands
+from chaos import fault_commands, fuzz_commands, sim_commands
+from chaos.bench.scaling_command import scaling
+lazy from chaos import bench_commands
+
+# The wheel omits the benchmarks for developers (pyproject.toml).
+_BENCHMARKS = (scaling, *(bench_commands.COMMANDS if find_spec("chaos.bench_commands") else ()))
 
 
 def _group(name: str, commands: Sequence[click.Command], text: str) -> CommandGroup:
@@ -15,7 +21,7 @@ def _group(name: str, commands: Sequence[click.Command], text: str) -> CommandGr
 _GROUPS = (
     _group("inject", fault_commands.COMMANDS, "Inject faults into real processes under load, and print JSON."),
     _group("simulate", sim_commands.COMMANDS, "Simulate the product or a part of it in virtual time, with faults."),
-    _group("measure", bench_commands.COMMANDS, "Run benchmarks."),
+    _group("measure", _BENCHMARKS, "Run benchmarks."),
 )
 
 

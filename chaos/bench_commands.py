@@ -1,21 +1,17 @@
-"""The benchmark commands of `trilith chaos`. Each command creates its own cluster."""
+"""The benchmark commands of `trilith chaos` that only a checkout has. Each command creates its own cluster."""
 
 import functools
 import os
 import shutil
 import sys
-import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from statistics import median
 
 import click
-import msgspec
 import trio
 
-from api.cli.options import SizeType
 from api.client.terminal import exit_on_error, print_json, print_message, unwrap_interrupt
 from chaos.bench import (
     access_checks,
@@ -41,6 +37,18 @@ from chaos.bench import (
     stalls,
     upkeep,
 )
+from chaos.bench.command_line import (
+    POSITIVE_INT,
+    POSITIVE_SECONDS,
+    PositiveIntList,
+    folder_option,
+    print_table_header,
+    print_table_row,
+    results_option,
+    save_json_report,
+    temporary_folder,
+    with_benchmark_options,
+)
 from chaos.bench.cpu_profile import CAUSES, Profiler
 from chaos.bench.hard_drives import rows as drive_rows
 from chaos.bench.hard_drives import upkeep as drive_upkeep
@@ -52,80 +60,13 @@ from chaos.bench.machine_limits import describe_python
 from chaos.bench.minio import other_stores, tables
 from chaos.bench.minio.stores import ROLES, TRILITH
 from chaos.bench.minio.workloads import WORKLOADS, compile_go_client
-from chaos.bench.scaling import ScalingBenchmark, ScalingResult
 from chaos.harness.programs import run_program
 from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_signal
 from chaos.sim import many_disks, repair_time
 from cluster.errors import Refused, Unavailable
-from cluster.limits import MIB, Limits
+from cluster.limits import MIB
 from cluster.log import log_only_errors
 from cluster.text import human_bytes
-
-DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
-"""The quantities that `trilith chaos measure scaling` can vary, each with the heading of the first column in its table
-of results."""
-
-_POSITIVE_INT = click.IntRange(min=1)
-_POSITIVE_SECONDS = click.FloatRange(min=0, min_open=True)
-
-
-class _PositiveIntList(click.ParamType[tuple[int, ...]]):
-    """A click parameter type for a comma-separated list of positive integers or sizes."""
-
-    name = "list"
-
-    def __init__(self, item: click.ParamType[int]) -> None:
-        self._item = item
-
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[int, ...]:
-        return tuple(
-            _POSITIVE_INT.convert(self._item.convert(text, param, ctx), param, ctx) for text in value.split(",")
-        )
-
-
-def _scaling_values_option[F: Callable[..., None]](
-    name: str, item: click.ParamType[int], default: str
-) -> Callable[[F], F]:
-    return click.option(
-        f"--{name}",
-        type=_PositiveIntList(item),
-        default=default,
-        show_default=True,
-        help=f"Comma-separated values to measure for the dimension `{name}`.",
-    )
-
-
-_folder_option = click.option(
-    "--folder",
-    type=click.Path(path_type=Path, file_okay=False, exists=True),
-    help="Where to create the temporary cluster (default: in the current folder).",
-)
-
-_results_option = click.option(
-    "--json", "json_file", type=click.Path(path_type=Path), help="Write the results to this file."
-)
-
-
-@contextmanager
-def _temporary_folder(parent: Path | None) -> Iterator[Path]:
-    """Yield a temporary folder in `parent`, or in the current folder if `parent` is None."""
-    with tempfile.TemporaryDirectory(dir=parent or Path.cwd(), prefix=".bench-") as name, unwrap_interrupt():
-        yield Path(name)
-
-
-def _with_benchmark_options(measure: Callable[..., None]) -> Callable[..., None]:
-    """Decorate a benchmark command with the options `--folder` and `--json`, and pass it a temporary `folder`."""
-
-    @_folder_option
-    @_results_option
-    @exit_on_error()
-    @functools.wraps(measure)
-    def run(folder: Path | None, **options: object) -> None:
-        log_only_errors()
-        with _temporary_folder(folder) as temporary:
-            measure(folder=temporary, **options)
-
-    return run
 
 
 @click.command()
@@ -141,7 +82,7 @@ def _with_benchmark_options(measure: Callable[..., None]) -> Callable[..., None]
     is_flag=True,
     help="Compare a cluster of three hosts (network namespaces) with a cluster on one machine.",
 )
-@_with_benchmark_options
+@with_benchmark_options
 def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
     report: object
@@ -154,7 +95,7 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
         report = trio.run(functools.partial(against_limits.run, folder, seconds=seconds, say=click.echo))
     else:
         report = trio.run(functools.partial(comparison.run, folder, url=against, seconds=seconds, say=click.echo))
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
 
 
 @click.command("minio")
@@ -162,21 +103,21 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
 @click.option("--table", "only", type=click.Choice(list(tables.TABLES)), help="Measure only this table.")
 @click.option(
     "--rounds",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=tables.StoreComparison.rounds,
     show_default=True,
     help="Number of rounds for each table row.",
 )
 @click.option(
     "--seconds",
-    type=_POSITIVE_SECONDS,
+    type=POSITIVE_SECONDS,
     default=tables.StoreComparison.seconds,
     show_default=True,
     help="Duration of each round, in seconds.",
 )
 @click.option("--perf", is_flag=True, help="Also profile Trilith with `perf`, and group its CPU time by cause.")
 @raise_on_first_interrupt()
-@_with_benchmark_options
+@with_benchmark_options
 def compare_with_minio(
     rows: tuple[str, ...],
     only: str | None,
@@ -211,7 +152,7 @@ def compare_with_minio(
         if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
             chosen = replace(table, workloads=workloads, rounds=rounds, seconds=seconds)
             report[name] = _run_and_print_store_comparison(folder, chosen, client, profiler)
-            _save_json_report(report, json_file)
+            save_json_report(report, json_file)
 
 
 def _run_and_print_store_comparison(
@@ -224,18 +165,18 @@ def _run_and_print_store_comparison(
         ours = row.trilith
         rates = ours.per_s, *(one for other in row.others for one in (other.per_s, ours.per_s / other.per_s))
         figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
-        _print_table_row(row.workload, row.clients, *map(_format_figure, figures))
+        print_table_row(row.workload, row.clients, *map(_format_figure, figures))
 
     click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
     rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
     times = [f"{name} CPU" for name in ("Trilith", *table.others)]
-    _print_table_header("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
+    print_table_header("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
     tables.run(folder, table, client, profiler, print_row)
     if profiler is not None:
         click.echo("\nTrilith's CPU time by cause:\n")
-        _print_table_header("workload", *CAUSES)
+        print_table_header("workload", *CAUSES)
         for row in rows:
-            _print_table_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
+            print_table_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
     return rows
 
 
@@ -257,7 +198,7 @@ _file_system_option = click.option(
 @click.option("--drives", type=click.Choice([1, 4]), help="Measure only this number of drives.")
 @_file_system_option
 @click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=5.0, show_default=True, help="Duration of each row, in seconds."
+    "--seconds", type=POSITIVE_SECONDS, default=5.0, show_default=True, help="Duration of each row, in seconds."
 )
 @click.option(
     "--keys",
@@ -272,7 +213,7 @@ _file_system_option = click.option(
     help="Compare with the checkout of Trilith in this folder instead of MinIO.",
 )
 @raise_on_first_interrupt()
-@_with_benchmark_options
+@with_benchmark_options
 def measure_hard_drives(
     rows: tuple[str, ...],
     drives: int | None,
@@ -307,7 +248,7 @@ def measure_hard_drives(
                 store: _measure_drive_rows(store, program, folder, setup, names) for store, program in programs.items()
             }
             _print_drive_costs(report[count])
-            _save_json_report(report, json_file)
+            save_json_report(report, json_file)
     if failed := sum(len(cost.outcome.errors) for table in report.values() for cost in table["Trilith"].values()):
         raise Unavailable("BenchmarkFailed", f"{failed} of the requests to Trilith failed")
 
@@ -316,7 +257,7 @@ def measure_hard_drives(
 @click.argument("rows", nargs=-1, type=click.Choice(list(drive_upkeep.ROWS)))
 @_file_system_option
 @raise_on_first_interrupt()
-@_with_benchmark_options
+@with_benchmark_options
 def measure_hard_drive_upkeep(rows: tuple[str, ...], file_system: str, folder: Path, json_file: Path | None) -> None:
     """Measure backups, scrubs, rebuilds and takeovers on emulated hard drives.
 
@@ -324,13 +265,13 @@ def measure_hard_drive_upkeep(rows: tuple[str, ...], file_system: str, folder: P
     """
     log_only_errors()
     setup, report = Setup(prepare_emulator(folder.resolve()), 1, file_system, seconds=0, keys=0), {}
-    _print_table_header("row", "data", "busy s", "seeks", "flushes", "reference", "its busy s", "time ratio")
+    print_table_header("row", "data", "busy s", "seeks", "flushes", "reference", "its busy s", "time ratio")
     for name in rows or drive_upkeep.ROWS:
         report[name] = cost = _run_on_drives(functools.partial(drive_upkeep.measure_row, name, folder, setup))
         work, size = cost.work, human_bytes(cost.size)
         busy, *others = map(_format_figure, (work.busy_s, cost.reference_s, work.busy_s / cost.reference_s))
-        _print_table_row(name, size, busy, work.seeks, work.flushes, cost.reference, *others)
-    _save_json_report(report, json_file)
+        print_table_row(name, size, busy, work.seeks, work.flushes, cost.reference, *others)
+    save_json_report(report, json_file)
 
 
 def _measure_drive_rows(
@@ -364,145 +305,64 @@ def _print_drive_costs(costs: dict[str, dict[str, Cost]]) -> None:
         "slowest s": lambda cost: _format_figure(cost.outcome.slowest_s or None),
         "errors": lambda cost: str(len(cost.outcome.errors)),
     }
-    _print_table_header("row", *(f"{store} busy ms" for store in costs), "time ratio", *pairs)
+    print_table_header("row", *(f"{store} busy ms" for store in costs), "time ratio", *pairs)
     for name in costs["Trilith"]:
         ours, other = (rows[name] for rows in costs.values())
         ratio = ours.busy_ms / other.busy_ms if ours.busy_ms and other.busy_ms else None
         times = map(_format_figure, (ours.busy_ms, other.busy_ms, ratio))
-        _print_table_row(name, *times, *(f"{show(ours)}; {show(other)}" for show in pairs.values()))
-
-
-@click.command()
-@click.argument("dimensions", nargs=-1, type=click.Choice(list(DIMENSIONS)))
-@click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=8.0, show_default=True, help="Duration of each workload, in seconds."
-)
-@_scaling_values_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
-@_scaling_values_option("daemons", click.INT, "3,6,12")
-@_scaling_values_option("apis", click.INT, "1,2,4")
-@_scaling_values_option("sizes", SizeType(), "1K,64K,1M,64M,1G,5G,50G")
-@click.option(
-    "--object-mib",
-    type=_POSITIVE_INT,
-    default=8,
-    show_default=True,
-    help="Object size in MiB for the dimension `daemons`.",
-)
-@click.option(
-    "--multipart-above-mib",
-    type=click.IntRange(Limits().part_bytes_min // MIB, Limits().put_bytes_max // MIB),
-    default=Limits().put_bytes_max // MIB,
-    show_default=True,
-    help="In the dimension `sizes`, use multipart uploads for objects larger than this many MiB.",
-)
-@_with_benchmark_options
-def scaling(
-    dimensions: tuple[str, ...],
-    seconds: float,
-    keys: tuple[int, ...],
-    daemons: tuple[int, ...],
-    apis: tuple[int, ...],
-    sizes: tuple[int, ...],
-    object_mib: int,
-    multipart_above_mib: int,
-    folder: Path,
-    json_file: Path | None,
-) -> None:
-    """Measure how throughput, CPU time and memory change with the scale.
-
-    Prints a Markdown table for each dimension (default: all). CPU time and private memory are totals over all server
-    processes. If three copies of an object size do not fit on the disk, the benchmark stores one copy. If one copy does
-    not fit either, it skips that size.
-    """
-    report: dict[str, list[ScalingResult]] = {}
-
-    def report_row(dimension: str, row: ScalingResult) -> None:
-        report.setdefault(dimension, []).append(row)
-        _print_table_row(
-            human_bytes(row.step) if dimension == "sizes" else f"{row.step:,}", *_format_scaling_cells(row)
-        )
-        _save_json_report(report, json_file)
-
-    for dimension in dimensions or DIMENSIONS:
-        _print_table_header(DIMENSIONS[dimension], *_SCALING_COLUMNS)
-        run = ScalingBenchmark(folder, seconds, functools.partial(report_row, dimension))
-        match dimension:
-            case "keys":
-                trio.run(run.measure_key_counts, keys)
-            case "daemons":
-                trio.run(run.measure_daemon_counts, daemons, object_mib * MIB)
-            case "apis":
-                trio.run(run.measure_api_counts, apis)
-            case _:
-                trio.run(run.measure_object_sizes, sizes, multipart_above_mib * MIB)
-        click.echo()
-
-
-_SCALING_COLUMNS = ("workload", "clients", "throughput", "p50 ms", "p99 ms", "server CPU", "peak memory MiB", "note")
-
-
-def _format_scaling_cells(row: ScalingResult) -> Sequence[object]:
-    figure = row.figure
-    if figure is None or figure.cpu_ms is None:
-        return (*["-"] * (len(_SCALING_COLUMNS) - 1), row.note)
-    if row.size >= MIB:
-        rate, cpu = f"{figure.mb_s:,.1f} MB/s", f"{figure.cpu_ms * MIB / row.size:.2f} ms/MiB"
-    else:
-        rate, cpu = f"{figure.per_s:,.0f}/s", f"{figure.cpu_ms:.2f} ms/request"
-    latencies = f"{figure.p50_ms:,.1f}", f"{figure.p99_ms:,.1f}"
-    return figure.name, figure.clients, rate, *latencies, cpu, f"{row.private_mib:,.0f}", row.note
+        print_table_row(name, *times, *(f"{show(ours)}; {show(other)}" for show in pairs.values()))
 
 
 @click.command("disks")
 @click.option(
     "--disks",
-    type=_PositiveIntList(click.IntRange(min=3)),
+    type=PositiveIntList(click.IntRange(min=3)),
     default="3,30,300",
     show_default=True,
     help="Comma-separated numbers of disks to measure.",
 )
 @click.option(
     "--objects",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=3000,
     show_default=True,
     help="Number of objects to store. Each object has one chunk.",
 )
-@_results_option
+@results_option
 @exit_on_error()
 def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) -> None:
     """Measure the cost of requests and background work in a cluster with many simulated disks."""
     report = [many_disks.measure_costs(count, objects) for count in disks]
-    _print_table_header("work", "per", "disks", "CPU ms", "calls to daemons", "metadata bytes read")
+    print_table_header("work", "per", "disks", "CPU ms", "calls to daemons", "metadata bytes read")
     for costs in zip(*report, strict=True):
         for cost in costs:
             figures = f"{cost.cpu_ms:.3f}", f"{cost.calls:,.2f}", f"{cost.metadata_bytes:,.0f}"
-            _print_table_row(cost.work, cost.unit, cost.disks, *figures)
-    _save_json_report(report, json_file)
+            print_table_row(cost.work, cost.unit, cost.disks, *figures)
+    save_json_report(report, json_file)
 
 
 @click.command("repair-time")
 @click.option(
     "--disks",
-    type=_PositiveIntList(click.IntRange(min=9)),
+    type=PositiveIntList(click.IntRange(min=9)),
     default="12,72,300",
     show_default=True,
     help="Comma-separated numbers of disks to measure.",
 )
 @click.option(
     "--files",
-    type=_PositiveIntList(click.IntRange(min=100)),
+    type=PositiveIntList(click.IntRange(min=100)),
     default="20000",
     show_default=True,
     help="Comma-separated numbers of files per disk to measure.",
 )
 @click.option("--coded", is_flag=True, help="Store large objects with 4+2 erasure coding instead of three replicas.")
-@_results_option
+@results_option
 @exit_on_error()
 def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: bool, json_file: Path | None) -> None:
     """Measure in simulated time how long the repair of a lost hard disk takes under client load."""
     report = []
-    _print_table_header(
+    print_table_header(
         "disks", "files", "first copy after (s)", "files per s", "hours for 14 TB", "GET p99 ms", "PUT p99 ms", "busy"
     )
     for count in disks:
@@ -511,41 +371,41 @@ def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: b
             times = f"{found.first_copy_s:.1f}", f"{found.files_per_s:,.0f}", f"{found.hours:.1f}"
             p99 = (f"{before:.0f} → {found.p99_during_ms[kind]:.0f}" for kind, before in found.p99_before_ms.items())
             busy = ", ".join(f"{kind} {100 * share:.0f} %" for kind, share in found.busy.items())
-            _print_table_row(count, f"{size:,}", *times, *p99, busy)
-    _save_json_report(report, json_file)
+            print_table_row(count, f"{size:,}", *times, *p99, busy)
+    save_json_report(report, json_file)
 
 
 @click.command("stalls")
 @click.argument("scenarios", nargs=-1, type=click.Choice(list(stalls.SCENARIOS)))
 @click.option(
     "--seconds",
-    type=_POSITIVE_SECONDS,
+    type=POSITIVE_SECONDS,
     default=10.0,
     show_default=True,
     help="Duration of the scenario `idle`, in seconds.",
 )
 @click.option(
     "--objects",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=5000,
     show_default=True,
     help="Number of objects that the scenario `garbage` deletes.",
 )
 @click.option(
     "--database-mib",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=300,
     show_default=True,
     help="Database size in MiB for the scenario `snapshot`.",
 )
 @click.option(
     "--repair-mib",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=1024,
     show_default=True,
     help="Amount of data in MiB that the scenario `repair` copies.",
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_stalls(
     scenarios: tuple[str, ...],
     seconds: float,
@@ -568,13 +428,13 @@ def measure_stalls(
         figure = stall.figure
         numbers = (figure.p50_ms, figure.p99_ms, figure.p99_ms / figure.p50_ms, stall.put_p99_ms, stall.get_p99_ms)
         cells = (f"{number:,.1f}" for number in (*numbers, stall.slowest_ms, stall.gap_ms, stall.disk_ms, stall.work_s))
-        _print_table_row(
+        print_table_row(
             figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-"
         )
-        _save_json_report(report, json_file)
+        save_json_report(report, json_file)
 
     latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
-    _print_table_header("scenario", "requests/s", *latencies, "disk stall ms", "seconds", "work")
+    print_table_header("scenario", "requests/s", *latencies, "disk stall ms", "seconds", "work")
     sizes = stalls.ScenarioSizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
     trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, report_stall)
 
@@ -584,7 +444,7 @@ def measure_stalls(
 @click.option(
     "--objects", type=click.IntRange(min=100), default=10_000, show_default=True, help="Number of objects to store."
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_file: Path | None) -> None:
     """Measure the disk usage of small objects, and how fast they are repaired and freed.
 
@@ -597,14 +457,14 @@ def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_fil
         raise click.ClickException("strace is not installed")
     report = trio.run(upkeep.run, folder, phases, objects, print_message)
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
 
 
 @click.command("overwrites")
 @click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=1200.0, show_default=True, help="Duration of the run, in seconds."
+    "--seconds", type=POSITIVE_SECONDS, default=1200.0, show_default=True, help="Duration of the run, in seconds."
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_overwrites(seconds: float, folder: Path, json_file: Path | None) -> None:
     """Measure whether disk usage, database size and memory level off while objects are overwritten.
 
@@ -613,7 +473,7 @@ def measure_overwrites(seconds: float, folder: Path, json_file: Path | None) -> 
     """
     report = trio.run(overwrites.run, folder, seconds, print_message)
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
     if report.growing:
         raise click.ClickException(f"these sizes were still growing at the end of the run: {', '.join(report.growing)}")
 
@@ -622,24 +482,24 @@ def _make_bucket_setting_command(subject: bucket_settings.SettingBenchmark, help
     @click.command(subject.setting, help=help_text)
     @click.option(
         "--rounds",
-        type=_POSITIVE_INT,
+        type=POSITIVE_INT,
         default=5,
         show_default=True,
         help="Number of rounds for each bucket and workload.",
     )
     @click.option(
-        "--seconds", type=_POSITIVE_SECONDS, default=1.0, show_default=True, help="Duration of each round, in seconds."
+        "--seconds", type=POSITIVE_SECONDS, default=1.0, show_default=True, help="Duration of each round, in seconds."
     )
-    @_with_benchmark_options
+    @with_benchmark_options
     def measure(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
         report: list[bucket_settings.ModeResult] = []
 
         def report_cost(cost: bucket_settings.ModeResult) -> None:
             report.append(cost)
-            _print_table_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
-            _save_json_report(report, json_file)
+            print_table_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
+            save_json_report(report, json_file)
 
-        _print_table_header("workload", subject.setting, "requests/s", "rate vs. plain bucket", "server CPU ms")
+        print_table_header("workload", subject.setting, "requests/s", "rate vs. plain bucket", "server CPU ms")
         trio.run(
             functools.partial(bucket_settings.run, folder, subject, rounds=rounds, seconds=seconds, done=report_cost)
         )
@@ -648,15 +508,15 @@ def _make_bucket_setting_command(subject: bucket_settings.SettingBenchmark, help
 
 
 @click.command("coding")
-@click.option("--object-mib", type=_POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
 @click.option(
-    "--rounds", type=_POSITIVE_INT, default=3, show_default=True, help="Number of rounds for each bucket and workload."
+    "--rounds", type=POSITIVE_INT, default=3, show_default=True, help="Number of rounds for each bucket and workload."
 )
 @click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
+    "--seconds", type=POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
 )
 @click.option("--hosts", "on_hosts", is_flag=True, help="Run on three hosts (network namespaces) with two disks each.")
-@_with_benchmark_options
+@with_benchmark_options
 def measure_coding(
     object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path, json_file: Path | None
 ) -> None:
@@ -665,29 +525,29 @@ def measure_coding(
 
     def report_cost(cost: coding.SchemeResult) -> None:
         report.append(cost)
-        _print_table_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
-        _save_json_report(report, json_file)
+        print_table_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
+        save_json_report(report, json_file)
 
-    _print_table_header("workload", "scheme", "MB/s", "rate vs. 3 copies", "server CPU ms")
+    print_table_header("workload", "scheme", "MB/s", "rate vs. 3 copies", "server CPU ms")
     coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=report_cost)
 
 
 @click.command("distance")
-@click.option("--object-mib", type=_POSITIVE_INT, default=256, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=POSITIVE_INT, default=256, show_default=True, help="Object size in MiB.")
 @click.option(
     "--round-trip-ms",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=20,
     show_default=True,
     help="Round-trip time between the hosts, in milliseconds.",
 )
-@click.option("--rounds", type=_POSITIVE_INT, default=5, show_default=True, help="Number of downloads.")
+@click.option("--rounds", type=POSITIVE_INT, default=5, show_default=True, help="Number of downloads.")
 @click.option(
     "--checkout",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
     help="Run the servers from this source checkout, for example of another release.",
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_distance(
     object_mib: int, round_trip_ms: int, rounds: int, checkout: Path | None, folder: Path, json_file: Path | None
 ) -> None:
@@ -700,29 +560,27 @@ def measure_distance(
     size, round_trip_s = object_mib * MIB, round_trip_ms / 1000
     rates = distance.run(folder, source=checkout, size=size, round_trip_s=round_trip_s, rounds=rounds)
     click.echo(f"MB/s: {', '.join(f'{rate:.0f}' for rate in rates)}; median {median(rates):.0f}")
-    _save_json_report(rates, json_file)
+    save_json_report(rates, json_file)
 
 
 @click.command("edge")
-@click.option("--object-mib", type=_POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
 @click.option(
     "--link-mbit",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=100,
     show_default=True,
     help="Bandwidth of the link to the origin, in Mbit/s.",
 )
 @click.option(
     "--clients",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=100,
     show_default=True,
     help="Number of clients that concurrently request the same uncached object.",
 )
-@click.option(
-    "--rounds", type=_POSITIVE_INT, default=41, show_default=True, help="Number of downloads from each cache."
-)
-@_with_benchmark_options
+@click.option("--rounds", type=POSITIVE_INT, default=41, show_default=True, help="Number of downloads from each cache.")
+@with_benchmark_options
 def measure_edge(
     object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path, json_file: Path | None
 ) -> None:
@@ -732,31 +590,22 @@ def measure_edge(
     root, iproute2 and nginx.
     """
     speed = edge.run(folder, object_mib * MIB, link_mbit, clients, rounds)
-    _print_table_header("download", "MB/s", "speedup over origin", "rate vs. nginx")
+    print_table_header("download", "MB/s", "speedup over origin", "rate vs. nginx")
     for source, rate in speed.mb_s.items():
         ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
-        _print_table_row(source, f"{rate:,.1f}", *ratios)
+        print_table_row(source, f"{rate:,.1f}", *ratios)
     click.echo(f"\n{clients} concurrent downloads of an uncached object took {speed.crowd_s:.1f} s, ", nl=False)
     click.echo(f"and the link to the origin carried {speed.crowd_transfers:.2f} times the object's size\n")
     rates = edge_eviction.simulate_hit_rates()
-    _print_table_header("eviction", "hits", "hits after a scan", "hits during a scan")
+    print_table_header("eviction", "hits", "hits after a scan", "hits during a scan")
     for one in rates:
-        _print_table_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
+        print_table_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
     memory = {size: trio.run(edge_eviction.index_bytes_per_gib, folder / "none", size) for size in (8 * MIB, MIB, 8192)}
     click.echo()
-    _print_table_header("chunk size", "index memory per GiB")
+    print_table_header("chunk size", "index memory per GiB")
     for size, used in memory.items():
-        _print_table_row(human_bytes(size), human_bytes(used))
-    _save_json_report({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
-
-
-def _print_table_header(*columns: str) -> None:
-    _print_table_row(*columns)
-    click.echo("|---" * len(columns) + "|")
-
-
-def _print_table_row(*cells: object) -> None:
-    click.echo(f"| {' | '.join(map(str, cells))} |")
+        print_table_row(human_bytes(size), human_bytes(used))
+    save_json_report({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
 
 
 @click.command("notifications")
@@ -769,17 +618,17 @@ def _print_table_row(*cells: object) -> None:
 )
 @click.option(
     "--rounds",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=100,
     show_default=True,
     help="Number of single events whose delay is measured. The cost of PUTs is measured with ten times as many PUTs.",
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Path | None) -> None:
     """Measure the delay, throughput and cost of event notifications to a webhook."""
     report = trio.run(functools.partial(notifications.run, folder, backlog=backlog, rounds=rounds, say=print_message))
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
 
 
 @click.command("mirrors")
@@ -789,25 +638,25 @@ def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Pa
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="A folder on a second drive, in which to create the cluster's disks.",
 )
-@click.option("--objects", type=_POSITIVE_INT, default=10_000, show_default=True, help="Number of PUTs in each round.")
+@click.option("--objects", type=POSITIVE_INT, default=10_000, show_default=True, help="Number of PUTs in each round.")
 @click.option(
-    "--rounds", type=_POSITIVE_INT, default=10, show_default=True, help="Number of rounds, with and without mirrors."
+    "--rounds", type=POSITIVE_INT, default=10, show_default=True, help="Number of rounds, with and without mirrors."
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_mirrors(disks: Path, objects: int, rounds: int, folder: Path, json_file: Path | None) -> None:
     """Measure how much metadata mirrors slow down small PUTs."""
-    with _temporary_folder(disks) as other:
+    with temporary_folder(disks) as other:
         report = trio.run(functools.partial(mirrors.run, folder, other, puts=objects, rounds=rounds, say=print_message))
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
 
 
 @click.command("snapshots")
 @click.option(
-    "--objects", type=_POSITIVE_INT, default=100_000, show_default=True, help="Number of objects in the bucket."
+    "--objects", type=POSITIVE_INT, default=100_000, show_default=True, help="Number of objects in the bucket."
 )
 @click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Object size in KiB.")
-@_with_benchmark_options
+@with_benchmark_options
 def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Path | None) -> None:
     """Measure creating, restoring and deleting a bucket snapshot, and its overhead for writes and listings.
 
@@ -820,7 +669,7 @@ def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Pa
         functools.partial(snapshots.run, folder, objects=objects, size=1024 * object_kib, say=print_message)
     )
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
     sys.exit(0 if report.is_correct else 1)
 
 
@@ -828,7 +677,7 @@ def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Pa
 @click.option("--seconds", default=8.0, show_default=True, help="Duration of each scenario, in seconds.")
 def measure_overload(seconds: float) -> None:
     """Compare performance under the usual number of clients and under ten times as many."""
-    with _temporary_folder(None) as folder:
+    with temporary_folder(None) as folder:
         trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
 
 
@@ -856,13 +705,13 @@ _release_option = click.option(
 )
 @click.option(
     "--connections",
-    type=_POSITIVE_INT,
+    type=POSITIVE_INT,
     default=1000,
     show_default=True,
     help="Number of connections that the busy user opens.",
 )
 @click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=10.0, show_default=True, help="Duration of each scenario, in seconds."
+    "--seconds", type=POSITIVE_SECONDS, default=10.0, show_default=True, help="Duration of each scenario, in seconds."
 )
 def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: int, seconds: float) -> None:
     """Measure the latency of a single client while another user overloads the server.
@@ -870,7 +719,7 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
     Exits with 1 if a request of the single client is refused, or if its p99 latency is more than a fifth of its p99
     latency on the release given with --release.
     """
-    with _temporary_folder(None) as folder:
+    with temporary_folder(None) as folder:
         is_fair = trio.run(fairness.run, folder, release, busy or fairness.LOADS, connections, seconds, click.echo)
     sys.exit(0 if is_fair else 1)
 
@@ -878,7 +727,7 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
 @click.command("leader")
 @_release_option
 @click.option(
-    "--seconds", type=_POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
+    "--seconds", type=POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
 )
 @exit_on_error()
 def measure_leader(release: Path | None, seconds: float) -> None:
@@ -887,18 +736,18 @@ def measure_leader(release: Path | None, seconds: float) -> None:
     The range reads compare a large multipart object with a small object. Needs root.
     """
     log_only_errors()
-    with _temporary_folder(None) as folder:
+    with temporary_folder(None) as folder:
         leader.run(folder, release, seconds, click.echo)
 
 
 @click.command("saturation")
 @click.argument("workloads", nargs=-1, type=click.Choice(saturation.WORKLOADS))
 @_release_option
-@click.option("--rounds", type=_POSITIVE_INT, default=5, show_default=True, help="Number of rounds for each workload.")
+@click.option("--rounds", type=POSITIVE_INT, default=5, show_default=True, help="Number of rounds for each workload.")
 @click.option(
-    "--commands", type=_POSITIVE_INT, default=8000, show_default=True, help="Number of metadata commands in each round."
+    "--commands", type=POSITIVE_INT, default=8000, show_default=True, help="Number of metadata commands in each round."
 )
-@_with_benchmark_options
+@with_benchmark_options
 def measure_saturation(
     workloads: tuple[str, ...], release: Path | None, rounds: int, commands: int, folder: Path, json_file: Path | None
 ) -> None:
@@ -909,15 +758,15 @@ def measure_saturation(
     """
     costs = saturation.run(folder, release, workloads or saturation.WORKLOADS, rounds, commands)
     by_case = {(cost.workload, cost.is_release, cost.is_cold): cost for cost in costs}
-    _print_table_header(
+    print_table_header(
         "workload", "version", "code path", "leader µs", "follower µs", "leader CPU vs. release", "leader CPU vs. warm"
     )
     for (workload, is_release, is_cold), cost in by_case.items():
         bases = by_case.get((workload, True, is_cold)), by_case[workload, is_release, False]
         ratios = ("-" if base is None or base is cost else f"{cost.leader_cpu_ratio(base):.2f}" for base in bases)
         times = f"{median(cost.leader_us):.0f}", f"{median(cost.follower_us):.0f}"
-        _print_table_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
-    _save_json_report(costs, json_file)
+        print_table_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
+    save_json_report(costs, json_file)
 
 
 @click.command("listings")
@@ -926,7 +775,7 @@ def measure_saturation(
 @click.option("--rounds", default=50, show_default=True, help="Number of requests for each kind of listing page.")
 def measure_listings(few: int, many: int, rounds: int) -> None:
     """Compare the latency of listing pages in a large and a small bucket."""
-    with _temporary_folder(None) as folder:
+    with temporary_folder(None) as folder:
         for line in trio.run(
             functools.partial(listings.run, folder, few=few, many=many, rounds=rounds, say=print_message)
         ):
@@ -945,7 +794,7 @@ def measure_listings(few: int, many: int, rounds: int) -> None:
 def measure_access_checks(rounds: int, seconds: float) -> None:
     """Compare small GETs by root and by a user with a policy of 20 statements."""
     log_only_errors()
-    with _temporary_folder(None) as folder:
+    with temporary_folder(None) as folder:
         for cost in trio.run(functools.partial(access_checks.run, folder, rounds=rounds, seconds=seconds)):
             click.echo(str(cost))
 
@@ -961,17 +810,17 @@ def measure_access_checks(rounds: int, seconds: float) -> None:
 @click.option(
     "--seconds", default=15.0, show_default=True, help="Duration of each measurement of commit latency, in seconds."
 )
-@_folder_option
-@_results_option
+@folder_option
+@results_option
 def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
     """Measure member start times with a large database, and commit latency during a Raft snapshot."""
     measure = functools.partial(
         large_database.run, size=mib << 20, tail=tail_mib << 20, seconds=seconds, say=print_message
     )
-    with _temporary_folder(folder) as temporary:
+    with temporary_folder(folder) as temporary:
         report = trio.run(measure, temporary / "c")
     print_json(report)
-    _save_json_report(report, json_file)
+    save_json_report(report, json_file)
 
 
 @click.command("replacement")
@@ -987,13 +836,13 @@ def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file
     type=click.Path(exists=True, resolve_path=True, path_type=Path),
     help="The source tree of another release to compare with.",
 )
-@_folder_option
+@folder_option
 def measure_replacement(mib: int, object_bytes: int, release: Path | None, folder: Path | None) -> None:
     """Measure the replacement of a member with a large database."""
     log_only_errors()
     measure = functools.partial(replacement.run, size=mib << 20, object_bytes=object_bytes, say=print_message)
     for source in (None, release) if release else (None,):
-        with _temporary_folder(folder) as temporary:
+        with temporary_folder(folder) as temporary:
             print_json({str(source or "this"): trio.run(functools.partial(measure, temporary / "c", source=source))})
 
 
@@ -1002,7 +851,7 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
 @click.argument("steps", nargs=-1, type=click.Choice(["build", *STEPS]))
 @click.option(
     "--objects",
-    type=_PositiveIntList(click.IntRange(min=1000)),
+    type=PositiveIntList(click.IntRange(min=1000)),
     default="1000000,10000000",
     show_default=True,
     help="Comma-separated object counts. One cluster is built for each count.",
@@ -1029,20 +878,15 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     for one in found:
         sizes = f"a database of {human_bytes(one.database_bytes)}, and {human_bytes(one.memory_bytes)} of memory"
         click.echo(f"\n{one.objects:,} objects, {sizes} for each member:\n")
-        _print_table_header("step", "seconds", "µs per object", "CPU µs", "PUTs", "failed", "growth", "written")
+        print_table_header("step", "seconds", "µs per object", "CPU µs", "PUTs", "failed", "growth", "written")
         for name, cost in one.costs.items():
             times = (f"{1e6 * seconds / cost.objects:,.1f}" for seconds in (cost.seconds, cost.cpu_s))
             puts = cost.puts + (cost.objects if name == "write" else 0)
             sizes_for_put = (human_bytes(size // max(1, puts)) for size in (cost.grown_bytes, cost.written_bytes))
-            _print_table_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
+            print_table_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
     click.echo(
         "\nThe column `growth` is the database growth per PUT, and `written` is the bytes that a member wrote per PUT."
     )
-
-
-def _save_json_report(report: object, file: Path | None) -> None:
-    if file is not None:
-        file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
 
 COMMANDS: tuple[click.Command, ...] = (
@@ -1050,7 +894,6 @@ COMMANDS: tuple[click.Command, ...] = (
     compare_with_minio,
     measure_hard_drives,
     measure_hard_drive_upkeep,
-    scaling,
     measure_disks,
     measure_repair_time,
     measure_stalls,

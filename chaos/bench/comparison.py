@@ -32,6 +32,7 @@ from chaos.bench.throughput import (
     measure_throughput,
     send_expecting_success,
     unique_content,
+    upload_in_parts,
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
@@ -48,7 +49,6 @@ READ_SHARE = 0.7
 REMOVAL_ATTEMPTS_MAX = 5
 """The maximum number of attempts to remove the benchmark's bucket."""
 
-_UPLOAD = re.compile(rb"<UploadId>([^<]+)</UploadId>")
 _KEY = re.compile(rb"<Key>([^<]+)</Key>")
 
 
@@ -116,19 +116,6 @@ async def _upload_multipart_object(store: Store, connection: Connection, size: i
     key = store.new_key("parts")
     await upload_in_parts(connection, store.path(key), size, PART_BYTES)
     store.stored[size].append(key)
-
-
-async def upload_in_parts(connection: Connection, path: str, size: int, part_bytes: int) -> None:
-    """Upload an object as an S3 multipart upload, one part at a time. Raises RuntimeError if a request fails."""
-    found = _UPLOAD.search((await send_expecting_success(connection, "POST", f"{path}?uploads=")).body)
-    assert found is not None, "the store's response to CreateMultipartUpload has no UploadId"
-    upload_id, listed = found[1].decode(), ""
-    for number, at in enumerate(range(0, size, part_bytes), 1):
-        target = f"{path}?partNumber={number}&uploadId={upload_id}"
-        response = await send_expecting_success(connection, "PUT", target, unique_content(min(part_bytes, size - at)))
-        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
-    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
-    await send_expecting_success(connection, "POST", f"{path}?uploadId={upload_id}", body)
 
 
 async def _list_and_check_count(store: Store, connection: Connection, _size: int) -> None:

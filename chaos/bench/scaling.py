@@ -21,7 +21,6 @@ import trio
 
 from api.client.paths import bucket_path
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, key_for_number
-from chaos.bench.comparison import upload_in_parts
 from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import (
     SMALL_BYTES,
@@ -37,6 +36,7 @@ from chaos.bench.throughput import (
     send_expecting_success,
     send_json,
     unique_content,
+    upload_in_parts,
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.processes import ClusterProcesses

@@ -7,6 +7,7 @@ import itertools
 import math
 import os
 import random
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
@@ -29,6 +30,8 @@ from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.queries.chunks import GetSpace
 
 SMALL_BYTES = 4096
+
+_UPLOAD = re.compile(rb"<UploadId>([^<]+)</UploadId>")
 
 type Operation = Callable[[], Awaitable[None]]
 type MakeClient = Callable[[int], Operation]
@@ -333,3 +336,16 @@ async def connected_to_members(config: Config) -> AsyncIterator[MetaClient]:
         await nursery.start(client.run)
         yield client
         nursery.cancel_scope.cancel()
+
+
+async def upload_in_parts(connection: Connection, path: str, size: int, part_bytes: int) -> None:
+    """Upload an object as an S3 multipart upload, one part at a time. Raises RuntimeError if a request fails."""
+    found = _UPLOAD.search((await send_expecting_success(connection, "POST", f"{path}?uploads=")).body)
+    assert found is not None, "the store's response to CreateMultipartUpload has no UploadId"
+    upload_id, listed = found[1].decode(), ""
+    for number, at in enumerate(range(0, size, part_bytes), 1):
+        target = f"{path}?partNumber={number}&uploadId={upload_id}"
+        response = await send_expecting_success(connection, "PUT", target, unique_content(min(part_bytes, size - at)))
+        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    await send_expecting_success(connection, "POST", f"{path}?uploadId={upload_id}", body)

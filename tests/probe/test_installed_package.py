@@ -1,5 +1,6 @@
 """The wheel, installed where other packages have the names of ours, and used in a project that has them too."""
 
+import ast
 import json
 import os
 import re
@@ -100,6 +101,43 @@ def test_no_other_program_finds_our_packages(installed):
     (installed / "project" / "tool.py").write_text(FINDS)
     for line in (("-c", FINDS), ("-m", "tool"), ("-m", "tool", "api"), ("tool.py", "-m", "api", "--config", "--node")):
         assert run(installed, "python", *line) == "[]\n", line
+
+
+def test_another_program_imports_only_our_small_start_module_and_what_python_needs_to_call_it(installed):
+    lists = "import pkgutil, re, sys; print(*sys.modules)"
+    start_file = packages_of(installed / "venv") / "trilith.start"
+    with_ours = run(installed, "python", "-c", lists).split()
+    hidden = start_file.rename(start_file.with_suffix(".hidden"))
+    try:
+        without = run(installed, "python", "-c", lists).split()
+    finally:
+        hidden.rename(start_file)
+    assert {*with_ours} - {*without} == {"_trilith_role_path"}
+
+
+def test_the_only_installed_benchmark_is_that_of_the_manual_and_it_runs(installed):
+    listed = run(installed, "trilith", "chaos", "measure", "--help").partition("Commands:\n")[2]
+    pages = " ".join(page.read_text("utf-8") for page in (ROOT / "docs").glob("*.md"))
+    assert {*re.findall(r"^  (\S+)", listed, re.MULTILINE)} == {*re.findall(r"chaos\s+measure\s+([a-z-]+)", pages)}
+    table = run(installed, "trilith", "chaos", "measure", "scaling", "sizes", "--sizes=1K", "--seconds=0.1")
+    assert "ms/request" in table
+
+
+def test_no_installed_module_imports_one_that_the_wheel_omits(installed):
+    library = packages_of(installed / "venv") / "trilith" / "lib"
+    omitted = {
+        ".".join(file.relative_to(ROOT).with_suffix("").parts)
+        for file in (ROOT / "chaos").rglob("*.py")
+        if not (library / file.relative_to(ROOT)).exists()
+    }
+    imported = {
+        name
+        for file in library.rglob("*.py")
+        for node in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(node, ast.ImportFrom)
+        for name in (node.module, *(f"{node.module}.{alias.name}" for alias in node.names))
+    }
+    assert imported & omitted == {"chaos.bench_commands"}  # `chaos.__main__` checks that this module exists
 
 
 @pytest.mark.guarantee

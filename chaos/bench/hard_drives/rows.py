@@ -12,9 +12,15 @@ from urllib.parse import quote
 
 import trio
 
-from chaos.bench.comparison import PART_BYTES, upload_in_parts
+from chaos.bench.comparison import PART_BYTES
 from chaos.bench.hard_drives.rig import Action, Cost, Outcome, Rig, Setup, running_rig
-from chaos.bench.throughput import StreamedContent, fetch_and_discard_object, measure_duration_s, send_expecting_success
+from chaos.bench.throughput import (
+    StreamedContent,
+    fetch_and_discard_object,
+    measure_duration_s,
+    send_expecting_success,
+    upload_in_parts,
+)
 from chaos.harness.http_client import Connection
 from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB
