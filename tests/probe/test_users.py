@@ -18,13 +18,13 @@ def as_user(cluster: LocalCluster, key: tuple[str, str], *arguments: str, operat
 
 
 def as_root(cluster: LocalCluster, *arguments: str, given: str = "") -> str:
-    """Run `trilith user` with the root key; returns its output."""
-    return trilith("user", *arguments, "--dir", cluster.folder, input=given).stdout
+    """Run `trilith` with the root key; returns its output."""
+    return trilith(*arguments, "--dir", cluster.folder, input=given).stdout
 
 
 def add(cluster: LocalCluster, name: str) -> tuple[str, str]:
     """Create a user; returns its access key and secret key."""
-    made = json.loads(as_root(cluster, "add", name, "--json"))
+    made = json.loads(as_root(cluster, "user", "add", name, "--json"))
     return made["access_key"], made["secret_key"]
 
 
@@ -41,17 +41,17 @@ def test_a_user_has_access_only_to_its_own_buckets_also_after_a_restart(cluster:
         as_user(cluster, bob, "ls", "nowhere", code=3)
         as_user(cluster, ann, "user", "ls", operator=True, code=4)
         as_user(cluster, ann, "status", operator=True, code=4)
-        listed = json.loads(as_root(cluster, "ls", "--json"))["users"]
+        listed = json.loads(as_root(cluster, "user", "ls", "--json"))["users"]
         assert [user["name"] for user in listed] == ["ann", "bob"]
         cluster.down()
         cluster.up()
-    as_root(cluster, "rm", "bob")
+    as_root(cluster, "user", "rm", "bob")
     as_user(cluster, bob, "ls", code=4)
 
 
 def test_a_secret_can_be_piped_in_and_a_removed_key_is_refused_immediately(cluster: LocalCluster) -> None:
     secret = "eves-secret-from-a-pipe"
-    as_root(cluster, "add", "eve", "--access-key", "EVEKEY", "--secret-key-file", "-", given=f"{secret}\n")
+    as_root(cluster, "user", "add", "eve", "--access-key", "EVEKEY", "--secret-key-file", "-", given=f"{secret}\n")
     first = ("EVEKEY", secret)
     as_user(cluster, first, "ls")
     made = json.loads(as_root(cluster, "key", "add", "eve", "--json"))

@@ -99,9 +99,9 @@ def test_keys_and_users_are_added_and_removed(secret_file: Path) -> None:
     assert (done.exit_code, script.seen[0].target) == (0, "/users/a%2Fb/keys")
     assert sent(script) == {"access_key": "AK", "secret_key": SECRET}
     assert SECRET not in done.output
-    for arguments, target in ((("rm", "a b"), "/users/a%20b"), (("key", "rm", "A/K"), "/keys/A%2FK")):
+    for arguments, target in ((("user", "rm", "a b"), "/users/a%20b"), (("key", "rm", "A/K"), "/keys/A%2FK")):
         with scripted(answering(204)) as script:
-            assert run_on(script, "user", *arguments).exit_code == 0
+            assert run_on(script, *arguments).exit_code == 0
         assert script.seen[0].head.startswith(b"DELETE ")
         assert script.seen[0].target == target
 
@@ -214,25 +214,29 @@ def test_an_error_does_not_show_the_secret_key(secret_file: Path, status: int, c
 
 
 def test_no_option_accepts_a_secret_key_as_its_value() -> None:
-    for arguments in (["add", "ann"], ["key", "add", "ann"]):
+    for arguments in (["user", "add", "ann"], ["key", "add", "ann"]):
         for option in ("--secret-key", "--secret"):
             # an accepted abbreviation would mean --secret-key-file
-            done = invoke("user", *arguments, option, SECRET, code=None, env=KEYS)
+            done = invoke(*arguments, option, SECRET, code=None, env=KEYS)
             assert done.exit_code == 2
 
 
 def test_names_that_are_not_utf8_are_refused() -> None:
-    for arguments in (["rm", "\udcff"], ["add", "ann", "--display-name", "\udcff"], ["key", "rm", "\udcff"]):
-        done = invoke("user", *arguments, code=None, env=KEYS)
+    for arguments in (
+        ["user", "rm", "\udcff"],
+        ["user", "add", "ann", "--display-name", "\udcff"],
+        ["key", "rm", "\udcff"],
+    ):
+        done = invoke(*arguments, code=None, env=KEYS)
         assert done.exit_code == 2
         assert "not UTF-8" in done.stderr
 
 
 def test_each_command_has_a_help_text() -> None:
-    for arguments in ([], ["add"], ["ls"], ["rm"], ["key"], ["key", "add"], ["key", "rm"], ["key", "set"]):
-        done = invoke("user", *arguments, "--help", code=None)
+    for line in ("user", "user add", "user ls", "user rm", "key", "key add", "key rm", "key set"):
+        done = invoke(*line.split(), "--help", code=None)
         assert done.exit_code == 0
-        assert "Usage: main user" in done.stdout
+        assert f"Usage: main {line}" in done.stdout
 
 
 def test_a_warning_about_a_key_goes_to_standard_error() -> None:
@@ -259,9 +263,9 @@ def test_permissions_are_paired_with_their_buckets(words: str, body: dict[str, A
     assert done.stderr == "warning: ann keeps the permissions from policy Wide\n"
 
 
-@pytest.mark.parametrize("command", ["add", "set", "key add"])
+@pytest.mark.parametrize("command", ["user add", "user set", "key add"])
 def test_permissions_in_an_ambiguous_order_are_refused(command: str) -> None:
     words = f"{command} ann --bucket a --bucket b --permissions read --bucket c --permissions write --permissions list"
     with scripted() as script:
-        done = run_on(script, "user", *words.split())
+        done = run_on(script, *words.split())
     assert (done.exit_code, "ambiguous" in done.stderr) == (2, True)
