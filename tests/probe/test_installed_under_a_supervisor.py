@@ -9,7 +9,7 @@ from tests.driver import trilith
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents
-from tests.stored.releases import CHECKOUT, RELEASES, copy_program
+from tests.stored.releases import CHECKOUT, OWN_LIBRARIES, RELEASES, copy_program
 from trilith import __version__
 
 pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
@@ -22,6 +22,8 @@ def install_this_release(source):
         shutil.rmtree(source / package)
         (source / package).symlink_to(CHECKOUT / package)
     shutil.copy(CHECKOUT / "trilith.py", source)
+    for library in OWN_LIBRARIES:
+        shutil.rmtree(source / library)
 
 
 def test_the_supervisor_of_the_previous_release_starts_its_roles_and_fills_a_new_drive(folder, tmp_path):

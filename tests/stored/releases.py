@@ -16,6 +16,9 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 
 FETCH_S = 300
 
+OWN_LIBRARIES = ("cryptography", "hypercorn", "zstandard")
+"""The libraries of earlier releases that this release has dropped, or needs in a version that does not suit them."""
+
 
 class Release(NamedTuple):
     """`level` is the feature level at which the release creates a cluster."""
@@ -63,7 +66,7 @@ def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None
 def copy_program(commit: str, folder: Path) -> Path:
     """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it again.
 
-    The folder also gets the commit's own version of cryptography, because version 51 rejects encryption in place.
+    The folder also gets the commit's own versions of `OWN_LIBRARIES`.
     """
 
     def install(cached: Path) -> None:
@@ -71,8 +74,8 @@ def copy_program(commit: str, folder: Path) -> Path:
         for unused in ("tests", "docs"):
             shutil.rmtree(cached / unused)
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "install", "--no-deps"]
-        subprocess.run([*pip, f"--target={cached}", "-c", cached / "constraints.txt", "cryptography"], check=True)
+        subprocess.run([*pip, f"--target={cached}", "-c", cached / "constraints.txt", *OWN_LIBRARIES], check=True)
         for package in ("api", "chunkd", "cluster", "metaraft"):
             compileall.compile_dir(cached / package, quiet=1)
 
-    return shutil.copytree(installed(f"release-{commit}", sys.version, install), folder)
+    return shutil.copytree(installed(f"release-{commit}", f"{sys.version} {OWN_LIBRARIES}", install), folder)

@@ -1,6 +1,6 @@
 """Stricter and faster subclasses of Hypercorn's HTTP/1.1 protocol and stream.
 
-Differences from Hypercorn 0.18:
+Differences from Hypercorn 0.19:
 
 * HTTP/2 and websockets are not supported.
 * `100 Continue` is sent when the application first reads the body, which is after authentication and the check of
@@ -8,7 +8,7 @@ Differences from Hypercorn 0.18:
 * If a response is sent before the body has been read, the connection is closed.
 * Protocol errors get a response with a body.
 * The head and the first bytes of a response are sent together.
-* An application that sends to a disconnected client gets an error, instead of running to completion.
+* A failed send raises an error in the application, instead of being ignored.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -22,7 +22,7 @@ from hypercorn.protocol.events import Body, EndBody, Request, StreamClosed
 from hypercorn.protocol.events import Event as StreamEvent
 from hypercorn.protocol.events import Response as ResponseEvent
 from hypercorn.protocol.h11 import STREAM_ID, H11Protocol
-from hypercorn.protocol.http_stream import ASGIHTTPState, HTTPStream
+from hypercorn.protocol.http_stream import AppState, HTTPStream
 from hypercorn.trio.task_group import TaskGroup
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import AppWrapper, ASGIReceiveEvent, ASGISendEvent, ConnectionState, Scope
@@ -45,14 +45,20 @@ class NoCopyHttpStream(HTTPStream):
 
     async def app_send(self, message: ASGISendEvent | None) -> None:
         """Handle an ASGI message that the application sends."""
-        if message is None or message["type"] != "http.response.body" or self.state is not ASGIHTTPState.RESPONSE:
+        if self.closed:
+            if message is None:  # Hypercorn would report the stream's end again, which would end the next request
+                return
+            raise ClientGone("the connection was closed before the response was complete")
+        if message is None or message["type"] != "http.response.body" or self.app_state is not AppState.RESPONSE:
             await super().app_send(message)
             return
         data = message.get("body", b"")
         if data and not suppress_body(self.scope["method"], int(self.response["status"])):
             await self.send(Body(stream_id=self.stream_id, data=data))
         if not message.get("more_body", False):
+            self.app_state = AppState.CLOSED
             await self._send_closed()
+            await self.send(StreamClosed(stream_id=self.stream_id))
 
 
 class StrictHttp11Protocol(H11Protocol):
@@ -107,7 +113,12 @@ class StrictHttp11Protocol(H11Protocol):
             case EndBody():
                 await self._flush(self._encode_event(h11.EndOfMessage()))
             case StreamClosed():
-                await self._maybe_recycle()
+                await self._close_stream()
+                if self.connection.our_state is h11.DONE and self.connection.their_state is h11.DONE:
+                    await self._maybe_recycle()
+                else:  # Hypercorn would keep the connection, and wait for the rest of the request
+                    await self.can_read.set()
+                    await self.send(Closed())
             case _:
                 raise NotImplementedError(f"the HTTP/1.1 server does not support the event {type(event).__name__}")
 

@@ -1,7 +1,7 @@
 """Hypercorn's trio worker, with limits on connections, slow request heads, idle connections and clients that stop
 reading.
 
-Differences from Hypercorn 0.18:
+Differences from Hypercorn 0.19:
 
 * The number of connections is limited, in total and per address.
 * A request head must be complete within a timeout.
@@ -17,12 +17,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config as ServerConfig
 from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import AppWrapper, ASGIFramework, ConnectionState
-from hypercorn.utils import wrap_app
 
 from api.runtime.server.connection_limits import (
     HANDSHAKE_S,
@@ -194,7 +194,7 @@ def hypercorn_handler(
     config.include_server_header = False
     config.max_app_queue_size = 4
     config.keep_alive_max_requests = 1 << 62
-    wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
+    wrapped = ASGIWrapper(app)
 
     async def handle(stream: Stream) -> None:
         with closing(stream):
