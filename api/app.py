@@ -217,7 +217,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
         meta,
         writer,
         reader,
-        ObjectKeys(meta, keys),
+        ObjectKeys(keys),
         authorizer,
         scheme=scheme,
         coded=config.coded,
@@ -252,7 +252,7 @@ def _add_object_port(
     access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
     signed = RestSignatureAuthenticator(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
     links = SharedLinks(operations, data.authorizer, keyring)
-    jobs = Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability)
+    jobs = Jobs(meta, access, keyring, ObjectKeys(data.keys), data.reader.readability)
     inventories = Inventories(meta, data.authorizer, keyring, config.s3.like_minio)
     rest = RestDialect(
         RestServices(

@@ -22,7 +22,6 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.core.access.call import Call
 from api.core.access.check import Check
 from api.core.access.identities import principal_with_policies
-from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.actions import ACTIONS, PAST_ACTIONS, action_for_operation, expand_action_pattern_strictly
 from api.core.access.policies.condition_keys import oidc_provider_name
 from api.core.access.policies.decision import Caller
@@ -69,7 +68,7 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         if kind == "bucket":
             policy = await access.check_policy(query["bucket"], document, call, request.context())
         else:
-            policy = await _parse_user_or_trust_policy(meta, document, kind)
+            policy = _parse_user_or_trust_policy(document, kind)
         return jsonify(PolicyChecked(len(policy.statements), tuple(lint(policy, kind, providers))))
 
     @blueprint.post("/explain")
@@ -197,9 +196,9 @@ def _policy_kind(query: Mapping[str, str]) -> Kind:
     return "trust"
 
 
-async def _parse_user_or_trust_policy(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
+def _parse_user_or_trust_policy(document: bytes, kind: Kind) -> Policy:
     try:
-        return await parse_new_policy(meta, document, kind)
+        return parse(document, kind)
     except Refused as error:
         if kind == "trust" or (error.detail or {}).get("element") != "Principal":
             raise

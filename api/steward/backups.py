@@ -23,8 +23,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
-from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.backups import ListBackups
 
 POLL_S = 5.0
 """How often a steward checks for backup runs that are due."""
@@ -60,7 +59,7 @@ class ScheduledBackups:
         return Worker("backups", self._start_due_backups, POLL_S)
 
     async def _start_due_backups(self) -> float:
-        found = await self._meta.read_or_default(ListBackups(), BackupsFound())
+        found = await self._meta.read(ListBackups())
         if not any(record.is_schedule_ahead(found.now_ms) for record in found.records):
             self._all_dated_right_at = trio.current_time()
         for record in found.records:
@@ -68,11 +67,7 @@ class ScheduledBackups:
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
                 self._nursery.start_soon(self._run_backup_or_back_off, record, (found.now_ms - record.due_ms) / 1000)
-            elif (
-                is_idle
-                and record.is_schedule_ahead(found.now_ms)
-                and (await self._meta.read(GetSpace())).space.level >= 7
-            ):
+            elif is_idle and record.is_schedule_ahead(found.now_ms):
                 self._busy.add(record.destination)
                 late_s = trio.current_time() - self._all_dated_right_at
                 self._nursery.start_soon(self._run_backup_or_back_off, record, late_s)

@@ -2,7 +2,7 @@
 
 A sleeping cluster postpones this work until midnight (`cluster.idle`), which a server that is off at night never
 reaches. And a new steward has no old samples of the revision, so its horizon would take `timings.horizon_s` to move.
-The metadata therefore stores the date of the last round, from feature level 7 on.
+The metadata therefore stores the date of the last round.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Synchronizes two attributes of disks, their capacity and their drive, between the metadata and the daemons.
 
 * A daemon receives the capacity stored in the metadata, so a new drive has the capacity of the drive that it replaces.
-  A capacity that only the daemon has, from before feature level 5, is copied into the metadata.
+  The row of an old disk may lack the capacity, which is then copied from the daemon.
 * Disks of a zone that share a drive get a common label, so that placement separates them. The system's names for drives
   change at each boot, so the label is the lowest id of those disks.
 """
@@ -25,8 +25,6 @@ async def sync_disk_attributes(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) 
 
     Raises the errors of the metadata client.
     """
-    if space.level < Disk.added["capacity"]:
-        return
     disks, drives, changes = disks_in_use(space), {}, []
     for disk in disks:
         node = nodes.node(disk.disk_id)

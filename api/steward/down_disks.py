@@ -38,8 +38,7 @@ class DownDiskRecorder:
         return Worker("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
 
     async def _step(self, epoch: int) -> float:
-        with suppress_refused("LevelTooLow"):  # at feature level 1 the metadata cannot store that a disk is down
-            await self.record_disk_state_changes(epoch)
+        await self.record_disk_state_changes(epoch)
         return self._timings.reconnect_s
 
     async def record_disk_state_changes(self, epoch: int) -> None:

@@ -11,7 +11,6 @@ import msgspec
 
 from api.core.data.chunks_in_use import (
     ABANDONED_TOPIC,
-    EARLY_COLLECTION_LEVEL,
     POLL_S,
     find_chunks_in_use,
     is_write_waiting_for_space,
@@ -57,14 +56,13 @@ class EarlyCollection:
         """Return the id prefixes of the chunks that transfers are using, if a deletion under `horizon` would not leave
         them the usual time. Raises Unavailable if no chunk daemon responds."""
         is_early = self._horizon.nearly_full or horizon > self._horizon.horizon_revision_at(self._client.state_time_ms)
-        is_supported = self._nodes.space.level >= EARLY_COLLECTION_LEVEL
-        return await find_chunks_in_use(self._nodes) if is_early and is_supported else []
+        return await find_chunks_in_use(self._nodes) if is_early else []
 
     async def _step(self, epoch: int) -> float:
         nodes, config = self._nodes, self._config
         statuses = filter(None, map(nodes.last_status, nodes.responding_daemons()))
         is_low = any(config.limits.is_disk_nearly_full(one.bytes_total, one.bytes_free) for one in statuses)
-        if not is_low or nodes.space.level < EARLY_COLLECTION_LEVEL:
+        if not is_low:
             return 2 * POLL_S
         if abandoned := b"".join(await self._abandoned.exchange(b"")):
             await self._run_round(epoch)  # a disk deletes only the chunks that were stored before the horizon

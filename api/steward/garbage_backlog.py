@@ -29,8 +29,7 @@ DUE_TIMES_MAX = 1000
 
 
 class GarbageBacklog:
-    """Keeps the garbage statistics in `workers.garbage` up to date. They are None while the leader runs a release that
-    cannot count garbage."""
+    """Keeps the garbage statistics in `workers.garbage` up to date."""
 
     def __init__(self, meta: MetaCalls, workers: WorkerStates) -> None:
         self._meta = meta
@@ -68,9 +67,7 @@ class GarbageBacklog:
         """Count the garbage that is due for deletion. A large backlog is counted less often; in between, only its age
         is updated."""
         due, began, state = self._due[-1][0], trio.current_time(), self._state
-        if (first := await self._meta.read_or_default(CountGarbage(due), None)) is None:
-            self._workers.garbage = None
-            return
+        first = await self._meta.read(CountGarbage(due))
         self._workers.garbage, state.skipped_disks = state, skipped_disks
         oldest = due if first.oldest is None else first.oldest
         del self._due[: bisect_right(self._due, oldest, hi=len(self._due) - 1, key=itemgetter(0))]

@@ -20,8 +20,8 @@ Why no referenced chunk is deleted, even if a process is paused or restarted, or
   p. A copy of an object or of a part references only chunks whose count is above 0, and raises that count.
 * On a disk, one file holds the chunk for all schemes. If a live row of another scheme lists the disk at p, the disk
   gets no request to delete. If such a row lists the disk later, the disk's acknowledgement has `seen >= z`.
-* `DropGarbage`, or `DropHolder` below level 4, removes deleted replicas from their rows. The command also carries z,
-  and has no effect on a row that was referenced since p. So a disk that has stored the chunk again stays in the row.
+* `DropGarbage` removes deleted replicas from their rows. The command also carries z, and has no effect on a row that
+  was referenced since p. So a disk that has stored the chunk again stays in the row.
 
 A full backup reads chunks that may lose their references meanwhile. Its run starts at revision h, and saves a later
 state. A chunk that this state references has a count above 0 after h, so its `zero_since` can only be above h. While
@@ -65,7 +65,7 @@ from metaraft.protocol.commands.backups import ReportBackup
 from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, mark_garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
 from metaraft.protocol.queries.standbys import ListStandbys
@@ -230,8 +230,8 @@ class GarbageCollector:
 
     async def _find_chunks_to_keep(self, horizon: int) -> None:
         if self._chunks_to_keep is not None:
-            found = await self._meta.read_or_default(CountGarbage(horizon), None)
-            kept = await self._chunks_to_keep(horizon) if found is not None and found.chunks else []
+            found = await self._meta.read(CountGarbage(horizon))
+            kept = await self._chunks_to_keep(horizon) if found.chunks else []
             self._kept = b"".join(kept[:KEPT_CHUNKS_MAX])
 
     async def _run_tasks_for_one_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
@@ -345,7 +345,7 @@ class GarbageCollector:
     async def _revisions_retained_by_backups(self) -> list[int]:
         """Return for each running full backup the revision from which it keeps garbage from being deleted. While a disk
         is nearly full, mark the backups that retain garbage as failed."""
-        found, holds = await self._meta.read_or_default(ListBackups(), BackupsFound()), []
+        found, holds = await self._meta.read(ListBackups()), []
         full = next((node.name for node in self._nodes.status() if node.nearly_full), None)
         message = (
             f"the backup was stopped because the disk of {full} is nearly full, "
@@ -389,8 +389,7 @@ class GarbageCollector:
             self._mark_all_at = trio.current_time() + ROUNDS_PER_HORIZON * round_period_s(
                 self._timings, nearly_full=False
             )
-            found = await self._meta.read_or_default(CountGarbage(marked_to), None)
-            if found is None or found.chunks:
+            if (await self._meta.read(CountGarbage(marked_to))).chunks:
                 self._skipped.record_undeleted_garbage(ALL_DISKS, b"")
 
     def _pop_skipped_garbage_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:

@@ -18,12 +18,11 @@ from api.runtime.workers.worker import record_error
 from api.steward.garbage_backlog import GarbageBacklog
 from api.steward.garbage_round import GarbageRound, Throttle
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import TrilithError, suppress_refused
+from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.chunks import DropGarbage, DropHolder
+from metaraft.protocol.commands.chunks import DropGarbage
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
 
@@ -39,9 +38,6 @@ QUEUED_MAX = 3000
 
 DROPPED_PER_COMMAND = 300
 """Number of chunks in one `DropGarbage` command, which is as many as one `MarkGarbage` returns."""
-
-CONCURRENT_DROPS_MAX = 50
-"""Number of concurrent `DropHolder` commands, which replace `DropGarbage` below feature level 4."""
 
 ALL_DISKS = b""
 """A placeholder disk id in `SkippedGarbage`, for skipped garbage that a later round must mark for deletion again
@@ -208,14 +204,7 @@ class DeletionQueues:
                 await self._commit_drop_garbage(DropGarbage(horizon, batch, self._round.epoch))
 
     async def _commit_drop_garbage(self, drop: DropGarbage) -> None:
-        with suppress_refused("LevelTooLow"):
-            self._backlog.record_deleted_chunks((await self._meta.commit(drop)).removed)
-            return
-        replicas = ((chunk.scheme, chunk.chunk_id, disk_id) for chunk in drop.chunks for disk_id in chunk.holders)
-        for batch in batched(replicas, CONCURRENT_DROPS_MAX, strict=False):
-            async with open_first_error_nursery() as nursery:
-                for replica in batch:
-                    nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
+        self._backlog.record_deleted_chunks((await self._meta.commit(drop)).removed)
 
 
 def next_deletion_batch(queue: dict[_Row, MarkedGarbagePage]) -> tuple[int, list[_Row]]:

@@ -111,5 +111,5 @@ class JobBatchRunner:
         if root not in self._planners:
             meta = self._meta.client
             keyring, keys, authorizer = build_steward_access_control(self._config, meta, self._sealer, root)
-            self._planners[root] = keyring, BatchPlanner(meta, authorizer, ObjectKeys(meta, keys), self._readability)
+            self._planners[root] = keyring, BatchPlanner(meta, authorizer, ObjectKeys(keys), self._readability)
         return self._planners[root]

@@ -11,7 +11,7 @@ from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.queries.jobs import JobsFound, ListJobs
+from metaraft.protocol.queries.jobs import ListJobs
 lazy from api.steward.job_batches import JobBatchRunner
 
 POLL_S = 1.0
@@ -43,7 +43,7 @@ async def _run_jobs(
     epoch: int,
 ) -> float:
     until = trio.current_time() + POLL_S
-    found = await MetaCalls(meta, config.timings).read_or_default(ListJobs(), JobsFound(()))
+    found = await MetaCalls(meta, config.timings).read(ListJobs())
     on_inventory_due(found.inventory_due_ms)
     if jobs := [*found.jobs]:
         turns = JobBatchRunner(config, meta, sealer, readability)

@@ -14,7 +14,7 @@ import trio
 
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
-from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.errors import Refused, TrilithError
 from cluster.idle import is_idle, process_idle_since, sleep_while_idle, wait_out_stall
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -22,10 +22,10 @@ from cluster.wall_clock import is_wall_clock_synchronized
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.clock import TOLERANCE_MS
-from metaraft.protocol.commands.steward import AcquireLease, RenewShare
+from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
-from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, STEWARD_REST_LEVEL, STEWARD_REST_MS_MAX, Share
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, STEWARD_REST_MS_MAX, Share
 
 RENEW_INTERVAL_S = STEWARD_LEASE_MS / 1000 / 3
 """How often the lease is renewed, so that two renewals may fail before it expires. A process that waits for the lease
@@ -65,8 +65,7 @@ class _WorkUnderEpoch:
 class StewardLease:
     """Acquires and renews the lease and a share of the background work for one steward process, under its node's name.
 
-    `states` receives the states of the share's workers. `level` returns the last known feature level. `wall`
-    returns the time of the wall clock.
+    `states` receives the states of the share's workers. `wall` returns the time of the wall clock.
     """
 
     def __init__(
@@ -75,11 +74,9 @@ class StewardLease:
         meta: TimedMetadata,
         timings: Timings,
         states: WorkerStates | None = None,
-        level: Callable[[], int] = int,
         wall: Callable[[], float] | None = None,
     ) -> None:
         self._holder = holder
-        self._level = level
         self._wall = wall
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
@@ -91,12 +88,11 @@ class StewardLease:
         self._last_logged_code = ""
         self._was_synchronized = False
 
-    async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
+    async def hold(self, work: Work, share_workers: ShareWorkers) -> None:
         """Run `work(epoch)` while this process holds the lease, and run the `share_workers` for each share of the
         background work that it is assigned, until cancelled.
 
-        Without `share_workers`, the process requests no share, like a steward of an earlier release. The work is
-        cancelled when the lease is lost. If `work` detects the loss first, it returns.
+        The work is cancelled when the lease is lost. If `work` detects the loss first, it returns.
         """
         async with trio.open_nursery() as nursery:
             while True:
@@ -104,7 +100,7 @@ class StewardLease:
                 self._was_synchronized = self._was_synchronized or is_wall_clock_synchronized()
                 share, rest_ms, quiet_since = self._share, self._idle_lease_extension_ms(), process_idle_since()
                 try:
-                    granted = await self._renew_lease_and_share(rest_ms, takes_share=share_workers is not None)
+                    granted = await self._renew_lease_and_share(rest_ms)
                 except TrilithError as error:
                     self._log_failure(error.code, error.message)
                     if not isinstance(error, Refused):
@@ -112,8 +108,7 @@ class StewardLease:
                         continue
                     granted = ShareGranted(0, NO_SHARE)
                 self._update_lease_work(nursery, leading, granted.lease_epoch, work)
-                if share_workers is not None:
-                    self._update_share_work(nursery, sharing, granted, share_workers)
+                self._update_share_work(nursery, sharing, granted, share_workers)
                 rests = bool(rest_ms) and granted.share == share and process_idle_since() == quiet_since
                 is_kept = rests or granted.share.slices == ALL_SLICES
                 await self._wait_until_renewal_due(may_doze=is_kept and not granted.must_stop)
@@ -124,12 +119,7 @@ class StewardLease:
         The only steward of a cluster requests none: no other process waits for its lease, and an extension would delay
         its restart.
         """
-        if (
-            not is_idle()
-            or self._level() < STEWARD_REST_LEVEL
-            or self._sharing is None
-            or self._share.slices == ALL_SLICES
-        ):
+        if not is_idle() or self._sharing is None or self._share.slices == ALL_SLICES:
             return None
         return STEWARD_REST_MS_MAX if trio.current_time() >= process_idle_since() + REST_AFTER_S else 0
 
@@ -153,17 +143,13 @@ class StewardLease:
                 if not self._was_synchronized and is_wall_clock_synchronized():
                     return
 
-    async def _renew_lease_and_share(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
+    async def _renew_lease_and_share(self, rest_ms: int | None) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch
-        if takes_share:
-            with suppress_refused("LevelTooLow"):
-                command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None, rest_ms)
-                granted = await self._meta.commit(command)
-                if not granted.lease_epoch:
-                    self._log_failure("StewardshipHeld", "another steward holds the lease")
-                return granted
-        epoch = (await self._meta.commit(AcquireLease(self._holder, epoch))).epoch
-        return ShareGranted(epoch, Share(epoch))
+        command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None, rest_ms)
+        granted = await self._meta.commit(command)
+        if not granted.lease_epoch:
+            self._log_failure("StewardshipHeld", "another steward holds the lease")
+        return granted
 
     def _log_failure(self, code: str, reason: str) -> None:
         if code != self._last_logged_code and self._leading is None:

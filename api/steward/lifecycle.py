@@ -5,8 +5,8 @@ Rules take effect at midnight, so each bucket is scanned once a day, and also wh
 scan stores its cursor with its last `ApplyExpiries` command, so another steward continues there and no restart repeats
 a scan.
 
-The holder of the lease runs the first step of each scan. From feature level 6 on, that step divides the rest into key
-ranges. Each range belongs to a slice, and the steward with that slice scans it.
+The holder of the lease runs the first step of each scan. That step divides the rest into key ranges. Each range belongs
+to a slice, and the steward with that slice scans it.
 
 Buckets and ranges are served round-robin, one step each. Buckets with new rules have their own queue, so that they wait
 neither for a huge bucket nor for the thousands of buckets whose daily scans begin at midnight.
@@ -14,7 +14,7 @@ neither for a huge bucket nor for the thousands of buckets whose daily scans beg
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -30,7 +30,7 @@ from cluster.limits import KIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.lifecycle import SCAN_RANGES_LEVEL, ApplyExpiries, Expiry, ScanStep, slice_of_scan_range
+from metaraft.protocol.commands.lifecycle import ApplyExpiries, Expiry, ScanStep, slice_of_scan_range
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleScansFound
 from metaraft.protocol.slices import Share
@@ -70,13 +70,9 @@ class _LifecycleScanPosition:
 
 
 class Expiration:
-    """The lifecycle workers of one steward.
+    """The lifecycle workers of one steward. Every steward must run a `share_worker`."""
 
-    `level` returns the last known feature level. Once that reaches 6, every steward must run a `share_worker`.
-    """
-
-    def __init__(self, meta: Metadata, timings: Timings, level: Callable[[], int] = int) -> None:
-        self._level = level
+    def __init__(self, meta: Metadata, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._cache = RulesCache(timings.lifecycle_day_s)
         self._poll_s = min(POLL_S, timings.lifecycle_day_s / 2)
@@ -151,7 +147,7 @@ class Expiration:
                 return False
             step = await scan_next_step(self._meta.read, name, rules, scan.cursor, found.passed_ms, found.clock)
         ranges: tuple[bytes, ...] = ()
-        if step.cursor is not None and scan.number is None and self._level() >= SCAN_RANGES_LEVEL:
+        if step.cursor is not None and scan.number is None:
             ranges = await split_scan_into_key_ranges(self._meta.read, name, rules, step.cursor)
         done = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked, ranges)
         batches = list(_split_expiries_into_batches(due.expiry for due in step.due))

@@ -124,7 +124,7 @@ async def run_steward(
     nodes.deletion_guard.members = meta.status
     keys = KeyService(meta, ReloadingSealer(config.unresolved_path(config.identity.cluster_key)))
     buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
-    object_keys = ObjectKeys(meta, keys)
+    object_keys = ObjectKeys(keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
     replication = partial(replication_worker, config, meta, ObjectReads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
@@ -193,7 +193,7 @@ async def run_maintenance_workers(
     )
     garbage.on_released = reconciler.record_released_references
     conversion = BucketConversion(meta, nodes, timings, reconciler.schedule_check_of_all_chunks)
-    expiration = Expiration(meta, timings, lambda: nodes.space.level)
+    expiration = Expiration(meta, timings)
     deliveries = NotificationDelivery(
         config, meta, ReloadingSealer(config.unresolved_path(config.identity.cluster_key))
     )
@@ -240,9 +240,7 @@ async def run_maintenance_workers(
             timings,
             nodes.workers,
         )
-        await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level, time.time).hold(
-            work, share_workers
-        )
+        await StewardLease(name, meta, timings, nodes.workers, time.time).hold(work, share_workers)
 
 
 def _pause_worker_after_restore(

@@ -121,7 +121,7 @@ class _ReportStep:
         )
         commits = Commits(meta, trio.current_time, config.timings.metadata_deadline_s)
         buckets = Buckets(meta, bucket.scheme, trio.current_time)
-        self._objects = Objects(meta, buckets, steps.writer, steps.reader, commits, ObjectKeys(meta, self._keys))
+        self._objects = Objects(meta, buckets, steps.writer, steps.reader, commits, ObjectKeys(self._keys))
 
     async def run(self) -> None:
         async with open_unwrapping_nursery() as nursery:

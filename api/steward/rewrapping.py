@@ -92,8 +92,7 @@ class Rewrapping:
         return wait_s
 
     async def add_missing_wrapped_key_samples(self) -> float:
-        """Store a sample (one wrapped object key) for each Vault key version that lacks one because an earlier release
-        added it."""
+        """Store a sample (one wrapped object key) for each old Vault key version that was stored without one."""
         sealer, lacking = self._keys.sealer, {}
         for one in await read_named_keys(self._meta):
             if one.key is None or one.key.vault is None or not can_decrypt_key(sealer, one.key):

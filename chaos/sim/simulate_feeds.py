@@ -95,9 +95,13 @@ async def _run_steward(
 ) -> None:
     meta = MetadataClient(world, process, state)
     subscriptions = Subscriptions(meta, _TIMINGS, partial(open_feed_delivery_handler, targets, process))
-    parts = (Expiration(meta, _TIMINGS), subscriptions, FeedTrimming(meta, limits, _TIMINGS))
+    expiration = Expiration(meta, _TIMINGS)
+    parts = (expiration, subscriptions, FeedTrimming(meta, limits, _TIMINGS))
     lease = StewardLease(process.name, meta, _TIMINGS)
-    await lease.hold(lambda epoch: run_workers([part.worker(epoch) for part in parts], _TIMINGS))
+    await lease.hold(
+        lambda epoch: run_workers([part.worker(epoch) for part in parts], _TIMINGS),
+        lambda share: [expiration.share_worker(share)],
+    )
 
 
 async def _inject_faults(

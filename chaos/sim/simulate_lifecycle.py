@@ -27,7 +27,6 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import LifecycleScansFound
 from metaraft.protocol.queries.objects import VersionsFound
-from metaraft.rows.schema import LEVEL
 
 OPERATIONS = 3000
 """The number of client operations in one seed. They take about 60 simulated days."""
@@ -108,7 +107,7 @@ async def _run_scenario(world: SkewedClockWorld, nursery: trio.Nursery) -> None:
 
 async def _run_steward(world: SkewedClockWorld, state: SkewedClockMetadata, process: Process) -> None:
     meta = _StewardClient(world, process, state)
-    expiration = Expiration(meta, _TIMINGS, lambda: LEVEL)
+    expiration = Expiration(meta, _TIMINGS)
     await StewardLease(process.name, meta, _TIMINGS).hold(
         lambda epoch: run_workers([expiration.worker(epoch)], _TIMINGS), lambda share: [expiration.share_worker(share)]
     )

@@ -1,7 +1,6 @@
 """Runs one seed of the slice simulator, which checks how stewards divide the key space into slices to share their work.
 
-Four stewards crash, pause and return. One of them runs an earlier release, and the cluster is raised to feature level 4
-while they work.
+Three stewards crash, pause and return while they work.
 """
 
 from functools import partial
@@ -14,18 +13,16 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import begin_fault, simulate_with_skewed_clock
 from chaos.sim.slices.invariants import SliceCheckingMetadata
-from chaos.sim.slices.steward import FAILING_STEWARD, KEYS_PER_S, OLD_RELEASE_STEWARD, run_steward
+from chaos.sim.slices.steward import FAILING_STEWARD, KEYS_PER_S, run_steward
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.replication import SetReplication
-from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.replication import ListLinks
 from metaraft.protocol.queries.slices import ListStewardShares
 from metaraft.protocol.replication import Link, ReplicationRoute, ReplicationRuleSet
-from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.protocol.targets import Target
 
 OPERATIONS = 100
@@ -38,7 +35,7 @@ SETTLE_S = 60
 """The time within which the key space must be divided fairly among the stewards. It covers a pause, a lease timeout and
 several handovers."""
 
-_STEWARDS = (OLD_RELEASE_STEWARD, FAILING_STEWARD, "steward1", "steward2")
+_STEWARDS = (FAILING_STEWARD, "steward1", "steward2")
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
@@ -55,7 +52,6 @@ async def _run_scenario(world: World, nursery: trio.Nursery) -> None:
     for steward in random.sample(stewards, len(stewards)):
         nursery.start_soon(steward.run, partial(run_steward, world, state, link.link_id))
         await trio.sleep(random.uniform(0, 5))
-    await meta.commit(RaiseLevel(SLICES_LEVEL))
     world.is_faulty, until = True, trio.current_time() + 10 * world.operations_left
     while world.operations_left and trio.current_time() < until:
         await trio.sleep(random.uniform(0, 20))
@@ -86,15 +82,8 @@ async def _read_replication_link(meta: MetaCalls) -> Link:
 
 async def _check_final_state(world: World, state: SliceCheckingMetadata, meta: MetaCalls) -> None:
     shares = (await meta.read(ListStewardShares())).shares or {}
-    if (
-        sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22]
-        or state.lease_holder == OLD_RELEASE_STEWARD
-    ):
-        world.fail(
-            "convergence",
-            f"the slices are not divided fairly, or the earlier release holds the lease: holder {state.lease_holder}, "
-            f"shares {shares}",
-        )
+    if sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22]:
+        world.fail("convergence", f"the slices are not divided fairly: {shares}")
     state.sent, began = [], trio.current_time()
     for _ in range(SETTLE_S):
         await trio.sleep(1)

@@ -27,7 +27,6 @@ from cluster.limits import Limits
 from cluster.sealing import Sealer
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, VersionSelector
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata, authorizer_over
 from tests.api.protocols.s3.messages import Pieces
@@ -165,7 +164,7 @@ class LocalOperations(Caller):
                 meta,
                 disks.writer,
                 disks.reader,
-                ObjectKeys(meta, KeyService(meta, Sealer(bytes(32)))),
+                ObjectKeys(KeyService(meta, Sealer(bytes(32)))),
                 authorizer_over(meta),
                 scheme=Replicated(3),
                 limits=disks.config.limits,
@@ -191,11 +190,10 @@ async def running_operations(
     up: bool = True,
     most_s: float = 60,
     zones: str = "",
-    level: int = LEVEL,
     **timings: float,
 ) -> AsyncGenerator[LocalOperations]:
     """The operations over `nodes` daemons; `up`: whether they run."""
-    meta = FakeMetadata(level=level)
+    meta = FakeMetadata()
     running = range(nodes if up else 0)
     async with running_daemons(
         root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones, **timings

@@ -12,10 +12,9 @@ from tests.polling import block_until
 
 
 class EdgeProcess:
-    """A registered edge; a context manager that runs it. `http` sends requests to it. `source` is a release."""
+    """A registered edge; a context manager that runs it. `http` sends requests to it."""
 
-    def __init__(self, roles, name, size="1GiB", source=None):
-        self._environment = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
+    def __init__(self, roles, name, size="1GiB"):
         self.folder = roles.folder.with_name(name)
         self.port, self._admin_port = free_loopback_ports(2)
         self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
@@ -35,7 +34,7 @@ class EdgeProcess:
         with self.folder.with_suffix(".log").open("ab") as log:
             self._process = subprocess.Popen(
                 [*TRILITH, "edge", "run", self.folder, *self._options],
-                env=self._environment | {"TRILITH_EDGE_TOKEN": self._token},
+                env=os.environ | {"TRILITH_EDGE_TOKEN": self._token},
                 stdout=log,
                 stderr=log,
                 preexec_fn=make_parent_death_hook(),  # noqa: PLW1509 - it only calls prctl

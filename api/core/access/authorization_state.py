@@ -134,7 +134,7 @@ class AuthorizationState[C](msgspec.Struct):
 def _older_access_revision(one: int, other: int) -> int:
     """Return the older of the access revisions (versions of the access rules) of two authorization decisions.
 
-    If only one revision is 0 (feature level 1), return `_OUTDATED`, because the metadata would not check a commit with
-    revision 0 for changed rules.
+    A revision is 0 if this process had not read the metadata yet. If that applies to only one of them, return
+    `_OUTDATED`, because the metadata would not check a commit with revision 0 for changed rules.
     """
     return one if one == other else min(one, other) or _OUTDATED

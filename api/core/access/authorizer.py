@@ -44,7 +44,6 @@ from api.core.access.principal import (
     Context,
     Principal,
     access_denied_error,
-    account_id,
     tag_condition_keys,
 )
 from api.runtime.admission.request_slots import current_ticket
@@ -324,11 +323,6 @@ class Authorizer:
                 call,
                 context.with_condition_keys(tag_condition_keys(tags)),
             )
-
-    @property
-    def enforces_access_rules(self) -> bool:
-        """Whether the cluster enforces access rules, which it does from feature level 2 on."""
-        return self._meta.access_revision != 0
 
     @property
     def revision(self) -> int:
@@ -626,14 +620,9 @@ class Authorizer:
         return known
 
     async def _read_bucket(self, name: str, call: Call) -> _CachedBucket:
-        """Read a bucket and its access rules. At the cluster's feature level 1, buckets have no access rules, and the
-        metadata members may not support the query for them."""
+        """Read a bucket and its access rules."""
         if not self._may_exist(name):
             raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
-        if not self._meta.access_revision:
-            row = (await self._meta.read(GetBucket(name), deadline=call.deadline, trace_id=call.trace_id)).bucket
-            if not self._meta.access_revision:
-                return _CachedBucket(row, Rules(row.owner, account_id(row.owner)), 0)
         found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
         return _CachedBucket(found.bucket, bucket_rules(found), found.access_revision)
 

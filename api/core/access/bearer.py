@@ -202,8 +202,8 @@ def check_signature_time(claim: SignedFields) -> None:
 def _reject_replayed_signature(claim: SignedFields, used: OrderedDict[int, None]) -> None:
     """Record a signature's nonce as used. Raises Refused (RequestTimeTooSkewed) if the nonce was used before.
 
-    Every release of the `trilith` command retries after that error with a new signature, so it recovers if a proxy has
-    repeated its request.
+    The `trilith` command retries after that error with a new signature, so it recovers if a proxy has repeated its
+    request.
     """
     if (nonce := int(claim.nonce, 16)) in used:
         message = "this signature has been used already; each request needs a new one"

@@ -18,10 +18,6 @@ from api.core.access.policies.condition_keys import Claim
 from cluster.ldap import normalize_dn
 from metaraft.protocol.iam.model import PATH_CHARACTERS_MAX
 
-EXTERNAL_USERS_LEVEL = 5
-"""The feature level that is needed for IAM users and groups that represent LDAP or OpenID Connect users, and for
-policies from an issuer's token."""
-
 LDAP_PATH = "/ldap/"
 
 _KEPT_CLAIMS = """

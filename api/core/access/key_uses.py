@@ -51,7 +51,7 @@ class KeyUseReporter:
     async def report(self) -> float:
         """Commit the recorded uses, and return the delay until the next report. After an error, the uses are kept for
         the next report."""
-        if not self._uses or not self._meta.access_revision:  # members at feature level 1 do not store key uses
+        if not self._uses:
             return REPORT_INTERVAL_S
         batch = dict(islice(self._uses.items(), KEYS_MAX))
         try:

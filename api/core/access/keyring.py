@@ -2,8 +2,8 @@
 
 A key that was found is cached with the access revision at which it was read. The cached key authenticates requests
 until this process receives a change. The current rules decide whether the key still exists and what it may do
-(`api.core.access.authorizer`). While the metadata has no access revision (feature level 1), a removed key works for up
-to `CACHE_S`. Misses are not cached, so a new key works immediately. Secrets never appear in a repr, a log or an error.
+(`api.core.access.authorizer`). Misses are not cached, so a new key works immediately. Secrets never appear in a repr, a
+log or an error.
 """
 
 import time
@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 
 from api.core.access.external import ExternalUser, decode_external_user
 from api.core.access.identities import (
-    access_key_principal,
     principal_with_policies,
     role_session_principal,
     user_session_principal,
@@ -28,11 +27,9 @@ from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
-from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
-"""How long a removed access key may still work at feature level 1, and how long an LDAP or OpenID Connect user is
-cached."""
+"""How long an LDAP or OpenID Connect user is cached."""
 
 CACHE_MAX = 1024
 """The maximum number of cached access keys. The oldest key is evicted first."""
@@ -46,8 +43,8 @@ class CachedKey:
     """A cached access key, with its principal and its secret.
 
     `revision` is the access revision (version of the access rules) at which the key was read, and is used to tell
-    whether the entry is stale. If it is 0, the entry is valid until the time `until` instead. `expires_at` is the key's
-    expiry in Unix seconds.
+    whether the entry is stale. The key of an LDAP or OpenID Connect user is also stale from the time `until` on.
+    `expires_at` is the key's expiry in Unix seconds.
     """
 
     principal: Principal
@@ -306,7 +303,7 @@ class Keyring:
         known = self._cache.get(access_key)
         if known is None or self._now() >= known.expires_at:
             return None
-        return known if (known.revision and not known.principal.external) or self._clock() < known.until else None
+        return known if not known.principal.external or self._clock() < known.until else None
 
     async def _fetch_and_cache_key(self, access_key: str, deadline: float, trace_id: str) -> CachedKey | None:
         if not ACCESS_KEY.fullmatch(access_key):
@@ -337,14 +334,7 @@ class Keyring:
 
     async def _read_key(self, access_key: str, deadline: float, trace_id: str) -> tuple[AccessKey, Principal, int]:
         """Read an access key, and return it with its principal and the access revision (version of the access rules) of
-        the response.
-
-        Metadata members at feature level 1 may not support policies, so they get an older query.
-        """
-        if not self._meta.access_revision:
-            old = await self._meta.read(GetAccessKey(access_key), deadline=deadline, trace_id=trace_id)
-            if not self._meta.access_revision:
-                return old.key, access_key_principal(old.key, old.user), 0
+        the response."""
         found = await self._meta.read(GetIdentity(access_key), deadline=deadline, trace_id=trace_id)
         if found.key.external:
             if self._external is None:

@@ -39,8 +39,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     * `tags` are the session tags. The tags with a key in `transitive`, and `source_identity`, pass on to sessions that
       this session requests.
 
-    New fields go at the end, because older releases ignore them and older tokens lack them. A session with `ldap` or
-    `web` has neither a parent nor a role, so older releases refuse it.
+    New fields go at the end, because tokens that were issued before lack them.
     """
 
     secret: str

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
 
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
+from metaraft.protocol.model import ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import FindChunks, GetHolders, ListedChunk
 
 IDS_PER_QUERY_MAX = 1000
@@ -31,13 +31,7 @@ async def find_chunks_by_id(meta: MetaCalls, ids: Sequence[bytes]) -> list[Liste
     is in `ids`."""
     found: dict[ChunkKey, ListedChunk] = {}
     while ids:
-        if (page := await meta.read_or_default(FindChunks(tuple(ids)), None)) is None:
-            # A metadata member that runs an earlier release supports only replicated storage schemes, not erasure
-            # coding.
-            schemes = map(Replicated, range(1, COPIES_MAX + 1))
-            return [*found.values()] + [
-                chunk for scheme in schemes for chunk in await read_chunk_rows(meta, scheme, ids)
-            ]
+        page = await meta.read(FindChunks(tuple(ids)))
         found |= {chunk.row_id: chunk for chunk in page.chunks}
         ids = ids[page.answered :]
     return [*found.values()]

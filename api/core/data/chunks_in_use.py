@@ -31,8 +31,6 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import KEPT_PREFIX_BYTES, split_prefixes
 from metaraft.protocol.queries.chunks import ALL_GARBAGE
 
-EARLY_COLLECTION_LEVEL = 7
-
 POLL_S = 0.5
 
 SPACE_WAIT_S_MAX = 25.0
@@ -70,7 +68,7 @@ async def report_chunks_in_use(nodes: Nodes, *transfers: Iterable[Transfer]) -> 
     while True:
         await sleep_until_next_poll(POLL_S)
         running = [*chain(*transfers)]
-        if not (running or had_transfers) or nodes.space.level < EARLY_COLLECTION_LEVEL:
+        if not (running or had_transfers):
             continue
         had_transfers = bool(running)
         # Responding one poll after the inquiry includes a download that was just looking up its object.
@@ -131,7 +129,7 @@ class SpaceWaits:
 
         Raises `refusal` if it is not NoSpace, if no space is about to be freed, or after `SPACE_WAIT_S_MAX`.
         """
-        if refusal.code != "NoSpace" or self._nodes.space.level < EARLY_COLLECTION_LEVEL:
+        if refusal.code != "NoSpace":
             raise refusal
         with trio.move_on_at(since + SPACE_WAIT_S_MAX), suppress(TrilithError):
             async with self._lock:
@@ -144,7 +142,7 @@ class SpaceWaits:
 
     async def report_abandoned_chunks(self, chunk_ids: list[bytes]) -> None:
         """Let the steward delete the chunks of a failed upload immediately, if a disk needs their space."""
-        if self._nodes.space.level >= EARLY_COLLECTION_LEVEL and self._nearly_full_disks():
+        if self._nearly_full_disks():
             with suppress(TrilithError):  # the sweep for orphans finds the chunks later
                 await send_relay_request(self._nodes, RelayRequest(ABANDONED_TOPIC, b"".join(chunk_ids)))
 

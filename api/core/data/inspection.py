@@ -116,7 +116,7 @@ class ChunkInspector:
                     results.update({(disk_id, file_id): one for file_id, one in zip(ids, found, strict=False)})
                     del ids[: len(found)]
             except TrilithError as error:
-                reason = "the disk's host runs an earlier release" if error.code == "NoSuchMethod" else error.message
+                reason = error.message
             results.update({(disk_id, file_id): reason for file_id in ids})
 
         async with trio.open_nursery() as nursery:

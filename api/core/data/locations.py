@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from api.core.data.replica_reader import ReadContext
 from api.core.data.segments import Segment, SegmentPage, object_gone_error
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import Refused, TrilithError
+from cluster.errors import TrilithError
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import GetHolders
@@ -89,10 +89,8 @@ class ChunkLocator:
         holders = await self._query_replica_disks(segment.scheme, chunk_ids)
         if holders:
             return holders[segment.chunk_id]
-        # A metadata member that runs an earlier release without erasure coding refuses this query.
-        with suppress(Refused):
-            if stripes := (await self._run_query(GetStripes(chunk_ids))).stripes:
-                return max(stripes, key=lambda stripe: stripe.count)
+        if stripes := (await self._run_query(GetStripes(chunk_ids))).stripes:
+            return max(stripes, key=lambda stripe: stripe.count)
         raise object_gone_error()
 
     async def find_all_disks_with_replica(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:

@@ -20,7 +20,6 @@ Rules:
   for `DRIVE_WAIT_S`, but only while the daemon answers its polls. So a lost host delays no error.
 """
 
-import math
 import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -29,7 +28,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Self
 
-import msgspec
 import trio
 
 from api.core.data.freeing import ReplicaDeletionGuard
@@ -148,7 +146,7 @@ class Nodes:
         self.space = SpaceView(meta, config)
         self.deletion_guard = ReplicaDeletionGuard()
         # The states of this process's background workers, which are sent with each poll of a chunk daemon.
-        self.workers = WorkerStates(settings_checked_at=-math.inf)
+        self.workers = WorkerStates()
         # Ids of under-replicated chunks that no daemon has been notified of yet.
         self.queued_reports: dict[bytes, None] = {}
         self.dropped_reports = 0  # the number of lost under-replication reports that no daemon has been notified of yet
@@ -575,25 +573,14 @@ class Nodes:
                 self._unused.add(node.name)
                 return None
             disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight, address=str(node.address))
-            await self._commit_disk_registration(disk)
+            # `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were
+            # started earlier would then not find the daemon.
+            await self._meta.commit(RegisterDisk(disk))
             await self.space.read(since=trio.current_time())
             _log.info("disk_registered", node=node.name, disk=disk_id.hex(), zone=node.zone)
         self._unused.discard(node.name)
         self._record_disk_registered(disk_id)
         return disk_id
-
-    async def _commit_disk_registration(self, disk: Disk) -> None:
-        """Register a disk in the metadata with its daemon's address. At feature level 1, the address is omitted.
-
-        `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
-        earlier would not find the daemon.
-        """
-        try:
-            await self._meta.commit(RegisterDisk(disk))
-        except Refused as error:
-            if error.code != "LevelTooLow":
-                raise
-            await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")))
 
     def _record_disk_registered(self, disk_id: bytes) -> None:
         self._registered.add(disk_id)

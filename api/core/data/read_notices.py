@@ -84,7 +84,7 @@ class VerifyAfterReadNotifier:
 
     async def _send(self, node: ChunkClient, space: int, routine: list[bytes], spot: list[bytes]) -> None:
         deadline = trio.current_time() + self._timings.connect_s
-        with suppress(TrilithError):  # includes NoSuchMethod from a daemon of an earlier release
+        with suppress(TrilithError):
             await node.report_chunk_reads(routine, spot_checks=spot, deadline=deadline, space=space)
 
 

@@ -19,7 +19,7 @@ from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Version
+from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.redundancy import chunk_redundancy
@@ -56,14 +56,6 @@ class ReadabilityChecker:
         """Return whether an object with this size and ETag may be stored in chunks rather than inline in the metadata.
         A multipart object has chunks at any size."""
         return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
-
-    def has_chunks(self, version: Version) -> bool:
-        """Return whether the source version of a job's step (`SourceTargetPair`) is stored in chunks.
-
-        The body's type alone does not decide this, because members of older releases return an `Inline` body for every
-        source.
-        """
-        return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
 
     async def check_which_objects_unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
         """Return, for each object in order, whether its data is currently unreadable.

@@ -26,9 +26,7 @@ async def send_relay_request(nodes: Nodes, request: RelayRequest) -> RelayPage:
     """
     node = min(_relay_candidates(nodes), key=lambda node: node.name, default=None)
     if node is None:
-        raise Unavailable(
-            "NotConnected", "this API process cannot reach any chunk daemon that runs this release", retry_after_s=1
-        )
+        raise Unavailable("NotConnected", "this API process cannot reach any chunk daemon", retry_after_s=1)
     return await node.relay(request, deadline=trio.current_time() + WAIT_S)
 
 
@@ -75,6 +73,4 @@ class RelayTopic:
 
 
 def _relay_candidates(nodes: Nodes) -> list[ChunkClient]:
-    return [
-        node for node in nodes.responding_daemons() if (last := nodes.last_status(node)) and last.is_traced is not None
-    ]
+    return [node for node in nodes.responding_daemons() if nodes.last_status(node) is not None]

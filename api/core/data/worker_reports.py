@@ -66,7 +66,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
     now, age_s_max = time.time(), DOWN_S + nodes.polls.round_duration_s(len(nodes.up()))
 
     async def fetch_reports(node: ChunkClient) -> None:
-        with suppress(TrilithError):  # the daemon is down, or runs an earlier release
+        with suppress(TrilithError):  # the daemon is down
             reports.extend(await node.worker_reports(deadline=trio.current_time() + WAIT_S))
 
     async with trio.open_nursery() as nursery:
@@ -106,7 +106,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
         joining=frozenset(one.joining for one in found.values() if one.joining),
         alerts={name: one.alerts for name, one in found.items() if one.alerts},
         previous_alerts=tuple(filter(None, previous)),
-        settings_checked_at={name: at for name, one in found.items() if (at := one.settings_checked_at) is not None},
+        settings_checked_at={name: one.settings_checked_at for name, one in found.items()},
         unsupervised=frozenset(name for name, one in found.items() if one.is_unsupervised),
     )
 
@@ -135,6 +135,5 @@ def decode_worker_report(encoded: bytes, sent_at: float) -> WorkerStates:
                 setattr(state, name, at - workers.encoded_at + sent_at)
     if workers.garbage is not None and workers.garbage.due_at is not None:
         workers.garbage.due_at += sent_at - workers.encoded_at
-    if workers.settings_checked_at is not None:
-        workers.settings_checked_at += sent_at - workers.encoded_at
+    workers.settings_checked_at += sent_at - workers.encoded_at
     return workers

@@ -13,8 +13,7 @@ from metaraft.protocol.targets import Target
 
 async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
     """Return all targets. Raises Unavailable if the metadata cannot be read."""
-    found = await meta.read_or_default(ListTargets(), None)
-    return () if found is None else found.targets
+    return (await meta.read(ListTargets())).targets
 
 
 async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], None]) -> int:

@@ -52,10 +52,7 @@ def target_allows_account(target: Target, account: str) -> bool:
 def encrypt_target_credentials(
     sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "", session_token: str = ""
 ) -> bytes:
-    """Encrypt a target's credentials, and return the value for its field `sealed`.
-
-    Releases below level 4 cannot read the result if it contains a session token.
-    """
+    """Encrypt a target's credentials, and return the value for its field `sealed`."""
     secrets = [secret, certificate, signing_secret, *filter(None, [session_token])]
     return sealer.seal(msgspec.json.encode(secrets).decode(), _credentials_associated_data(name))
 

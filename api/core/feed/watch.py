@@ -85,6 +85,5 @@ class FeedWatch:
 
 
 async def read_feeds(meta: MetaCalls) -> list[FeedState]:
-    """Return the states of all feeds. There are none below feature level 3. Raises Unavailable if the metadata does not
-    respond."""
+    """Return the states of all feeds. Raises Unavailable if the metadata does not respond."""
     return [feed for page in await meta.all_pages(ListFeeds()) for feed in page.feeds]

@@ -94,7 +94,6 @@ class KeyAdministration:
         InvalidArgument)."""
         if not KEY_NAME.fullmatch(new.name):
             raise Refused("InvalidArgument", invalid_key_name_message(new.name))
-        await self._meta.require_level(3, "encryption")
         users, key_id = await self._user_ids(new.users, call), new_key_id()
         vault = None
         if new.vault is not None:
@@ -153,7 +152,6 @@ class KeyAdministration:
     async def remove(self, name: str, call: Call, *, in_use: bool) -> None:
         """Remove a named key. Unless `in_use` is set, no object may still use it. Raises Refused (NoSuchNamedKey,
         NamedKeyInUse, ObjectLocked, InvalidArgument)."""
-        await self._meta.require_level(3, "encryption")
         await self._commit(RemoveNamedKey(name, in_use), name, call)
 
     async def _commit(self, command: Command[Done], name: str, call: Call) -> None:
@@ -161,7 +159,6 @@ class KeyAdministration:
         await self._meta.commit(command, deadline=call.deadline, key=key, trace_id=call.trace_id)
 
     async def _find_named_key(self, name: str, call: Call) -> NamedKey:
-        await self._meta.require_level(3, "encryption")
         key = (await call.read(self._meta, GetNamedKey(name))).key
         if key is None:
             raise _no_such_key(name)
@@ -175,8 +172,6 @@ class KeyAdministration:
 
         `shared_state` is None for a new key.
         """
-        if body.kubernetes_role or body.auth_mount:
-            await self._meta.require_level(4, "a Vault login with Kubernetes or at a custom auth path")
         vault, credentials = self._apply_vault_changes(name, old, body)
         client = await self._keys.vault_client(
             name, with_encrypted_credentials(self._keys.sealer, name, vault, credentials)

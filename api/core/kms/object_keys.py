@@ -27,7 +27,6 @@ from api.core.kms.permissions import NamedKeyUse
 from api.core.kms.service import KeyService
 from api.runtime.http.records import record
 from cluster.errors import Corrupt, Refused, translate_refusal
-from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Inline, Upload, Version
 from metaraft.protocol.named_keys import WrappedKey
@@ -70,8 +69,7 @@ class NewObjectKey:
 class ObjectKeys:
     """Creates and decrypts object keys. Methods with a `call` parameter raise the errors of `KeyService`."""
 
-    def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
-        self._meta = meta
+    def __init__(self, named: KeyService) -> None:
         self._key_service = named
         self._cache: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
 
@@ -87,7 +85,6 @@ class ObjectKeys:
             arn = _encryption_context_arn(name, bucket_key=bucket_key)
             wrapped = await self._key_service.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
         else:
-            await self._meta.require_level(3, "encryption")
             wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
         return NewObjectKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
 

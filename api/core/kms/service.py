@@ -100,7 +100,7 @@ class KeyService:
 
         `context` is the client's encryption context. Policies see it together with `arn`, which is the ARN of the
         object, or of its bucket if that uses a bucket key. Raises Refused (NoSuchNamedKey, NamedKeyDisabled,
-        AccessDenied, LevelTooLow).
+        AccessDenied).
         """
         known = await self._authorize_and_track_key_use(
             NamedKeyUse("kms:GenerateDataKey", key_name(key_id), context, arn), call
@@ -265,7 +265,6 @@ class KeyService:
         """Read a named key and cache it. With `create`, a missing `default` key is created; only one of several
         concurrent attempts succeeds."""
         self._known.pop(name, None)
-        await self._meta.require_level(3, "encryption")
         found = await call.read(self._meta, GetNamedKey(name))
         if found.key is None and create and name == DEFAULT_KEY:
             with suppress(Refused):  # another process may have created the key; the next read shows whether it exists

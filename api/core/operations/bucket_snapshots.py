@@ -23,8 +23,8 @@ _LABELS_IN_ERROR_MAX = 3
 class Snapshots:
     """Operations on the snapshots and the history of a bucket.
 
-    Every method raises Refused if the bucket does not exist (NoSuchBucket) or the feature level is too low
-    (LevelTooLow), and passes on the errors of the command that it commits.
+    Every method raises Refused if the bucket does not exist (NoSuchBucket), and passes on the errors of the command
+    that it commits.
     """
 
     def __init__(self, meta: Metadata, clock: Callable[[], float]) -> None:

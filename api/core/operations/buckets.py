@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import replace
-from functools import partial
 from itertools import compress
 from typing import Literal, cast
 
@@ -13,7 +12,6 @@ from api.core.access.call import Call
 from api.core.data.coding.placement import choose_automatic_erasure_coding, unsupported_coding_reason
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.kms.names import key_name, no_such_key
-from api.core.operations.bucket_pages import read_buckets
 from api.core.operations.commits import commit, read
 from api.core.operations.names import check_bucket_name, is_possible_bucket_name
 from api.runtime.http.cache_control import check_cache_control
@@ -34,7 +32,7 @@ from metaraft.protocol.commands.buckets import (
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
-from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL, Compression
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import COPIES_MAX, Bucket, Disk, ErasureCoded, Replicated, Scheme, Upload
@@ -51,7 +49,7 @@ from metaraft.protocol.queries.buckets import (
 )
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.named_keys import GetNamedKey
-from metaraft.protocol.queries.objects import ListObjects, ListVersions
+from metaraft.protocol.queries.objects import ListObjects
 from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 0.5
@@ -104,7 +102,7 @@ class Buckets:
         self._scheme = scheme
         self._coded = coded
         self._like_minio = like_minio
-        self._default_compression = Compression(plain=True) if compress else None
+        self.default_compression = Compression(plain=True) if compress else None
         self.default_encryption: BucketEncryption | None = None
         if key:
             self.default_encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
@@ -129,15 +127,21 @@ class Buckets:
         A `scheme` of None selects the cluster's default. `region` is the region that the client specified, if any.
         `settings` and `lock` are the bucket's initial settings and object lock.
 
-        Raises Refused: InvalidBucketName; BucketAlreadyExists; LevelTooLow if erasure coding, a region, settings or a
-        lock need a higher feature level; InvalidArgument if the disks cannot support the default erasure coding.
+        Raises Refused: InvalidBucketName; BucketAlreadyExists; InvalidArgument if the disks cannot support the default
+        erasure coding.
         """
         check_bucket_name(name, like_minio=self._like_minio)
-        compression = await self.default_compression()
 
         async def create(scheme: Scheme) -> Bucket:
             command = CreateBucket(
-                name, call.principal.name, scheme, region, settings or {}, lock, self.default_encryption, compression
+                name,
+                call.principal.name,
+                scheme,
+                region,
+                settings or {},
+                lock,
+                self.default_encryption,
+                self.default_compression,
             )
             content: object = (scheme, region) if region else scheme
             content = content if lock is None else (content, lock)
@@ -148,10 +152,9 @@ class Buckets:
         if scheme is None and self._coded:
             try:
                 return await create(await self.parse_erasure_coding(self._coded, call))
-            # With the erasure coding `auto`, fall back to replicas if the cluster is too small or its feature level too
-            # low.
+            # With the erasure coding `auto`, fall back to replicas if the cluster is too small.
             except Refused as error:
-                if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
+                if self._coded != "auto" or error.code != "InvalidArgument":
                     raise
         return await create(scheme or self._scheme)
 
@@ -163,25 +166,12 @@ class Buckets:
             return f"{scheme.k}+{scheme.m}"
         return ""
 
-    async def default_compression(self) -> Compression | None:
-        """Return the compression setting for a new bucket.
-
-        Returns None if the feature level is too low for compression, so that such a cluster can still create buckets.
-        """
-        if self._default_compression is not None:
-            with suppress_refused("LevelTooLow"):
-                await self._meta.require_level(COMPRESSION_FEATURE_LEVEL, "compression")
-                return self._default_compression
-        return None
-
     async def check_can_create(self, name: str, scheme: Scheme | None, call: Call) -> None:
         """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
         as `create`."""
         check_bucket_name(name, like_minio=self._like_minio)
         if scheme is None and self._coded not in ("", "auto"):
-            scheme = await self.parse_erasure_coding(self._coded, call)
-        if isinstance(scheme, ErasureCoded):
-            await self._meta.require_level(3, "erasure coding")
+            await self.parse_erasure_coding(self._coded, call)
         with suppress_refused("NoSuchBucket"):
             await self.find(name, call)
             raise Refused(
@@ -295,7 +285,7 @@ class Buckets:
             while after is not None and (shows or count < limit):
                 most = LIST_LIMIT_MAX if shows else min(LIST_LIMIT_MAX, limit - count)
                 query = ListBuckets(after, most, prefix, owner, settings=settings)
-                pages.append(page := await read_buckets(partial(read, self._meta, call=call), query))
+                pages.append(page := await read(self._meta, query, call))
                 after, count = page.next_after if page.more else None, count + len(page.buckets)
             if len(pages) == 1 or revision == self._meta.access_revision:
                 found = [
@@ -318,7 +308,7 @@ class Buckets:
         """Change the number of replicas or the erasure coding of a bucket.
 
         New objects use the scheme immediately, and existing objects are converted in the background. Raises Refused
-        (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
+        (NoSuchBucket, InvalidScheme, InvalidBucketState).
         """
         _check_bucket_name_possible(name)
         command = SetScheme(bucket=name, scheme=scheme)
@@ -330,7 +320,7 @@ class Buckets:
         """Replace the compression setting of a bucket. The setting applies to every write that begins after this method
         returns.
 
-        Raises Refused (NoSuchBucket, LevelTooLow).
+        Raises Refused (NoSuchBucket).
         """
         _check_bucket_name_possible(name)
         commit_key = call.idempotency_key("SetCompression", name, "", compression)
@@ -339,7 +329,7 @@ class Buckets:
 
     async def set_caching(self, command: SetCaching, call: Call) -> None:
         """Change the settings that control how HTTP caches and edges may cache the bucket's objects. Raises Refused
-        (NoSuchBucket, InvalidArgument, LevelTooLow)."""
+        (NoSuchBucket, InvalidArgument)."""
         _check_bucket_name_possible(command.bucket)
         check_cache_control(command.cache_control or "")
         await commit(self._meta, command, call, call.idempotency_key("SetCaching", command.bucket, "", command))
@@ -347,7 +337,7 @@ class Buckets:
     async def set_object_lock(self, name: str, lock: BucketLock, call: Call) -> None:
         """Enable object lock, and replace the default retention.
 
-        Raises Refused (NoSuchBucket, InvalidBucketState, InvalidRetentionPeriod, LevelTooLow).
+        Raises Refused (NoSuchBucket, InvalidBucketState, InvalidRetentionPeriod).
         """
         _check_bucket_name_possible(name)
         await commit(self._meta, SetBucketLock(name, lock), call, call.idempotency_key("SetBucketLock", name, "", lock))
@@ -356,18 +346,15 @@ class Buckets:
         """Replace or remove the default encryption of a bucket. The change applies to every write that begins after
         this method returns.
 
-        As in S3, the key need not exist yet. Raises Refused (NoSuchBucket, LevelTooLow; NoSuchNamedKey for an invalid
-        key id).
+        As in S3, the key need not exist yet. Raises Refused (NoSuchBucket; NoSuchNamedKey for an invalid key id).
         """
         _check_bucket_name_possible(name)
         if encryption is not None:
             if len(encryption.key) > KEY_ID_CHARS_MAX:
                 raise Refused("InvalidArgument", f"a KMS key id must have at most {KEY_ID_CHARS_MAX} characters")
             key_name(encryption.key)
-        # Skip removing a default encryption that is not set, so that the request succeeds below feature level 3.
-        if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:
-            commit_key = call.idempotency_key("SetBucketEncryption", name, "", encryption)
-            await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
+        commit_key = call.idempotency_key("SetBucketEncryption", name, "", encryption)
+        await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
         # Let cached bucket rows expire; an earlier attempt may have just committed the change.
         await trio.sleep(CACHE_S)
 
@@ -391,11 +378,6 @@ class Buckets:
         """Check that a bucket has object lock enabled. Raises Refused (NoSuchBucket, NoObjectLock) otherwise."""
         if not await self.has_object_lock(name, call):
             raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
-
-    async def feature_level(self, call: Call) -> int:
-        """Return the cluster's feature level. Members of releases up to level 3 do not report it, and the result is
-        then 0."""
-        return (await read(self._meta, GetSpace(), call)).space.level
 
     async def count_writable_disks(self, call: Call) -> int:
         """Return the number of disks that can accept new chunks."""
@@ -436,8 +418,7 @@ class Buckets:
         """Change a bucket setting from `before` to `after` with compare-and-swap. `change` identifies the request
         across its retries.
 
-        Raises Unavailable (SettingChanged) if the value is not `before`, Refused (LevelTooLow), and the errors of
-        `set_setting`.
+        Raises Unavailable (SettingChanged) if the value is not `before`, and the errors of `set_setting`.
         """
         command = SetBucketSetting(bucket=name, name=setting, value=after, replaces=before or b"")
         await commit(
@@ -489,11 +470,9 @@ class _BucketDeletion:
     """Deletes a bucket together with its multipart uploads in progress. As in S3, only versions and delete markers
     prevent the deletion.
 
-    Normally one command deletes the bucket and the uploads; if that command is refused, the uploads remain. In two
-    cases the uploads are aborted first, with one command each:
-
-    * The bucket has more uploads than one command may abort. That refusal also shows that the bucket has no versions.
-    * The cluster is at feature level 1 and lacks the combined command. This class then checks for versions itself.
+    Normally one command deletes the bucket and the uploads; if that command is refused, the uploads remain. If the
+    bucket has more uploads than one command may abort, they are aborted first, with one command each. That refusal also
+    shows that the bucket has no versions.
     """
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], name: str, call: Call) -> None:
@@ -519,11 +498,6 @@ class _BucketDeletion:
                 if error.code != "TooManyUploads":
                     raise
                 await self._abort_page_of_uploads()
-            except Refused as error:
-                if error.code != "LevelTooLow":
-                    raise
-                await self._abort_uploads_if_no_versions()
-                command = DeleteBucket(name=self._name)
             else:
                 return
 
@@ -531,20 +505,8 @@ class _BucketDeletion:
         """Return a copy of the request's `Call` with a new deadline, for one metadata command or query."""
         return replace(self._call, deadline=self._clock() + self._step_s)
 
-    async def _abort_uploads_if_no_versions(self) -> None:
-        """Abort all uploads if the bucket has no versions.
-
-        If the bucket has versions or does not exist, the following `DeleteBucket` reports that.
-        """
-        with suppress_refused("NoSuchBucket"):
-            found = await read(self._meta, ListVersions(bucket=self._name, limit=1), self._call_with_new_deadline())
-            if not found.versions and found.next_after is None:
-                while await self._abort_page_of_uploads():
-                    pass
-
-    async def _abort_page_of_uploads(self) -> bool:
-        """Abort one page of uploads. Return False if there were no uploads. Raises Unavailable once `ABORT_UPLOADS_S`
-        have passed."""
+    async def _abort_page_of_uploads(self) -> None:
+        """Abort one page of uploads. Raises Unavailable once `ABORT_UPLOADS_S` have passed."""
         if self._clock() >= self._until:
             message = (
                 f"could not abort all multipart uploads of the bucket {self._name!r} within {ABORT_UPLOADS_S:g} s; "
@@ -560,7 +522,6 @@ class _BucketDeletion:
                 nursery.start_soon(self._abort_uploads, uploads, errors)
         if errors:
             raise errors[0]
-        return bool(found.uploads)
 
     async def _abort_uploads(self, uploads: Iterator[Upload], errors: list[TrilithError]) -> None:
         for upload in uploads:

@@ -20,7 +20,6 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX, RestoreObject, SetLifecycle
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.level_limits import INITIAL_LIMITS, RAISED_LIMITS_LEVEL
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleScan
@@ -51,27 +50,20 @@ class Lifecycles:
 
     async def get(self, bucket: str, call: Call) -> Lifecycle | None:
         """Return the lifecycle rules of a bucket, or None if it has none. Raises Refused (NoSuchBucket)."""
-        # Check first that the bucket has lifecycle rules, because members of older releases lack the query
-        # GetLifecycle.
-        if (await self._buckets.find(bucket, call)).bucket.lifecycle:
-            found = await read(self._meta, GetLifecycle(bucket), call)
-            if (configuration := stored.decode(found)) is not None and found.scan is not None:
-                return Lifecycle(configuration, found.bucket.lifecycle, found.scan)
-        return None
+        found = await read(self._meta, GetLifecycle(bucket), call)
+        if (configuration := stored.decode(found)) is None or found.scan is None:
+            return None
+        return Lifecycle(configuration, found.bucket.lifecycle, found.scan)
 
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: int | None = None) -> None:
         """Replace the lifecycle rules of a bucket, or remove them if `new` is None.
 
         If `replaces` is not None, the current rules must have that revision; 0 means that there must be no rules.
-        Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, LevelTooLow, RulesChanged).
+        Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, RulesChanged).
         """
         current = (await self._buckets.find(bucket, call)).bucket.lifecycle
-        # Nothing to remove; this also succeeds at a feature level without lifecycle rules.
-        if new is None and not current and not replaces:
+        if new is None and not current and not replaces:  # nothing to remove
             return
-        most = INITIAL_LIMITS.newer_versions
-        if new is not None and any(rule.kept_versions_max > most for rule in new.rules):
-            await self._meta.require_level(RAISED_LIMITS_LEVEL, f"keeping more than {most} noncurrent versions")
         classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.transition_classes})
         command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces, tuple(classes))
         await commit(
@@ -83,13 +75,13 @@ class Lifecycles:
     ) -> ScanStepResult:
         """Return one page of what the given rules would expire or transition `days` days from now. Changes nothing.
 
-        Raises Refused (NoSuchBucket, InvalidStorageClass, LevelTooLow).
+        Raises Refused (NoSuchBucket, InvalidStorageClass).
         """
         reader, rules = self._query_runner(call), Rules(configuration, self._cache.day_ms)
         await self._buckets.find(bucket, call)
         space = (await reader(GetSpace())).space
-        if (clock := space.clock) is None:
-            raise Refused("LevelTooLow", "lifecycle rules need feature level 3; see `trilith level`")
+        clock = space.clock
+        assert clock is not None, "the command that created the bucket has set the clock"
         for name in sorted(
             {name for rule in configuration.rules for name in rule.transition_classes} - space.classes.keys()
         ):
@@ -106,8 +98,8 @@ class Lifecycles:
     async def restore(self, name: ObjectName, days: int, call: Call) -> ObjectRestored:
         """Make an archived version readable for `days` days.
 
-        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument, InvalidObjectState, LevelTooLow;
-        MethodNotAllowed for a delete marker).
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument, InvalidObjectState; MethodNotAllowed
+        for a delete marker).
         """
         if not 0 < days <= RESTORE_DAYS_MAX:
             raise Refused("InvalidArgument", f"an object can be restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")

@@ -5,7 +5,7 @@ more rows, the leader continues to scan in one read transaction, until the page 
 page that ends early may be empty, as in Amazon S3.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import compress
 from typing import cast
 
@@ -13,7 +13,6 @@ from api.core.access.call import Call
 from api.core.data.readability import ReadabilityChecker
 from api.core.operations.commits import read
 from api.runtime.admission.request_slots import acquire_large_document_slot
-from cluster.errors import suppress_refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.envelope import ObjectName
@@ -30,7 +29,6 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
-from metaraft.protocol.retry import level_too_low_error
 
 LISTING_S = FILL_PAGE_S_MAX
 """The time after which a listing returns an incomplete page with its continuation marker. Filling a page can take long
@@ -69,13 +67,10 @@ class Listing:
     ) -> ObjectsFound:
         """List up to `limit` objects and common prefixes after the key `after`.
 
-        Raises Refused (NoSuchBucket; LevelTooLow if the cluster cannot return attributes).
+        Raises Refused (NoSuchBucket).
         """
         query = ListObjects(bucket, prefix, delimiter, after, limit, with_attributes)
-        found = await self._read_full_page(query, call)
-        if with_attributes:
-            _require_object_attributes(found.objects)
-        return found
+        return await self._read_full_page(query, call)
 
     async def list_versions(
         self,
@@ -105,10 +100,7 @@ class Listing:
             limit=limit,
             with_attributes=with_attributes,
         )
-        found = await self._read_full_page(query, call)
-        if with_attributes:
-            _require_object_attributes(found.versions)
-        return found
+        return await self._read_full_page(query, call)
 
     async def find_unreadable_objects(
         self, bucket: str, page: ObjectsFound, call: Call
@@ -175,11 +167,5 @@ class Listing:
         first = await read(self._meta, query, call)
         if first.next_after is not None and page_size(first) < listing.limit and self._clock() < until:
             call.deadline += LISTING_S
-            with suppress_refused("BadQuery"):  # the leader runs an older release
-                return cast(F, await read(self._meta, FillPage(listing, int(LISTING_S * 1000)), call))
+            return cast(F, await read(self._meta, FillPage(listing, int(LISTING_S * 1000)), call))
         return first
-
-
-def _require_object_attributes(entries: Sequence[ListedObject | ListedVersion]) -> None:
-    if any(one.attributes is None for one in entries):  # the leader runs an older release
-        raise level_too_low_error(4, "A listing with metadata")

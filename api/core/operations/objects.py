@@ -171,8 +171,8 @@ class Objects(Copies):
         `bypass` overrides a retention in GOVERNANCE mode. Raises Refused (NoSuchBucket, PreconditionFailed,
         ObjectLocked).
         """
-        # Set the flag that bypasses governance retention only if the bucket has object lock. Other buckets do not need
-        # it, and the cluster's feature level may be too low to support it.
+        # Set the flag that bypasses governance retention only if the bucket has object lock. In other buckets the flag
+        # has no effect, and is no part of the idempotency key.
         bypass = bypass and await self._buckets.has_object_lock(bucket, call)
         content = (condition, normalize_for_idempotency_key(version), *[bypass] * bypass)
         done = await self._commits.commit(
@@ -193,7 +193,7 @@ class Objects(Copies):
         attempt. Deletions without an outcome must be made one by one by the caller: they were None in the first
         attempt, were too large, or their objects have changed since the authorization.
 
-        Raises Refused (NoSuchBucket, LevelTooLow, CommandTooLarge).
+        Raises Refused (NoSuchBucket, CommandTooLarge).
         """
         if len(msgspec.msgpack.encode(deletions)) > DELETIONS_BYTES_MAX:
             # Still commit the empty command, so that a retry gets this result and skips the same deletions.
@@ -306,7 +306,6 @@ def _sender_version(call: Call) -> str:
 
 
 def _idempotency_fields(command: SetRetention | SetLegalHold) -> dict[str, object]:
-    """Return the fields of a retention or legal hold command that exist in all releases, so that every release derives
-    the same idempotency key."""
+    """Return the fields of a retention or legal hold command that make up its idempotency key."""
     fields = msgspec.to_builtins(normalize_for_idempotency_key(command))
     return {name: value for name, value in fields.items() if name != "sender_version"}

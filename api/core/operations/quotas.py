@@ -24,7 +24,7 @@ class Quotas:
         self._buckets = buckets
 
     async def set(self, change: SetQuota | SetRateLimits, call: Call) -> None:
-        """Set a quota or rate limits. Raises Refused (AccessDenied, LevelTooLow), and the errors of the command."""
+        """Set a quota or rate limits. Raises Refused (AccessDenied), and the errors of the command."""
         require_quota_administrator(call)
         await commit(self._meta, change, call, call.idempotency_key("SetQuota", "", change.name, change))
         self._buckets.clear_bucket_cache()

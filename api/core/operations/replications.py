@@ -27,7 +27,6 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog, ListDifferences
 from metaraft.protocol.queries.targets import ListTargets
 from metaraft.protocol.replication import (
-    LINK_VERIFICATION_LEVEL,
     BacklogEntry,
     Difference,
     ReplicationRoute,
@@ -70,7 +69,7 @@ class Replications:
 
     async def get(self, bucket: str, call: Call) -> Replication | None:
         """Return the replication setup of a bucket, or None if it has no rules. Raises Refused (NoSuchBucket)."""
-        found = await self._read_replication_progress(bucket, call)
+        found = await read(self._meta, GetReplication(bucket), call)
         if (rules := found.rules) is None:
             return None
         return Replication(
@@ -84,7 +83,7 @@ class Replications:
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, BacklogEntry]]:
         """Return a sample of the versions whose last replication attempt failed, each with its target."""
         failures = []
-        for link, _ in (await self._read_replication_progress(bucket, call)).links:
+        for link, _ in (await read(self._meta, GetReplication(bucket), call)).links:
             page = await read(self._meta, ListBacklog(link.link_id, epoch=0), call)
             failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
         return failures
@@ -96,7 +95,7 @@ class Replications:
         Only an operator gets the keys that exist only at the target, because they may belong to another account.
         """
         differences = []
-        for link, _ in (await self._read_replication_progress(bucket, call)).links:
+        for link, _ in (await read(self._meta, GetReplication(bucket), call)).links:
             if link.verification is not None:
                 found = await read(self._meta, ListDifferences(link.link_id), call)
                 differences += [
@@ -105,13 +104,12 @@ class Replications:
         return differences
 
     async def request_target_check(self, bucket: str, call: Call) -> None:
-        """Ask the steward to check the bucket's targets and to retry failed versions. Raises Refused (NoSuchBucket,
-        LevelTooLow)."""
+        """Ask the steward to check the bucket's targets and to retry failed versions. Raises Refused (NoSuchBucket)."""
         await commit(self._meta, RequestLinkCheck(bucket), call)
 
     async def verify(self, command: VerifyLinks, call: Call) -> None:
         """Begin or cancel a comparison of a bucket with its replication targets. Raises Refused (NoSuchBucket,
-        NoSuchRule, InvalidArgument, LevelTooLow)."""
+        NoSuchRule, InvalidArgument)."""
         if command.overwrites and not command.repairs:
             raise Refused("InvalidArgument", "the overwrite option can only be used together with the repair option")
         await commit(self._meta, command, call, call.idempotency_key("VerifyLinks", command.bucket, "", command))
@@ -123,11 +121,10 @@ class Replications:
         If `replaces` is not None, the current rules must have that version tag (`Replication.tag`); an empty tag means
         that there must be no rules.
 
-        Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
+        Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning,
         RulesChanged, TargetLacks).
         """
-        await self._buckets.find(bucket, call)
-        found = await MetaCalls(self._meta, until=call.deadline).read_or_default(GetReplication(bucket), LinksFound(()))
+        found = await read(self._meta, GetReplication(bucket), call)
         current, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
         # The replication configuration is unchanged, so keep the stored routes (the rules in the form that the steward
         # executes), which an operator may have set.
@@ -139,10 +136,9 @@ class Replications:
             raise Refused(
                 "RulesChanged", "another request has changed the replication rules of the bucket in the meantime"
             )
-        if rules == current:  # nothing to change; this also succeeds at a feature level without replication
+        if rules == current:  # nothing to change
             return []
         if rules is not None:
-            _check_rescan_keeps_replicas(rules, found)
             await self._check_caller_may_use_targets(
                 bucket, set(rules.targets).difference(current.targets if current else ()), call
             )
@@ -169,19 +165,11 @@ class Replications:
         call.extend_deadline(began)
         return warnings
 
-    async def _read_replication_progress(self, bucket: str, call: Call) -> LinksFound:
-        # Check first that the bucket has replication rules, because members of older releases lack the query
-        # GetReplication.
-        if not (await self._buckets.find(bucket, call)).bucket.replication:
-            return LinksFound(())
-        return await read(self._meta, GetReplication(bucket), call)
-
     async def _check_caller_may_use_targets(self, bucket: str, names: set[str], call: Call) -> None:
         """Check that the targets exist and that the caller may use them. The error does not reveal to an account
         whether a target exists."""
         accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
-        if (found := await MetaCalls(self._meta, until=call.deadline).read_or_default(ListTargets(), None)) is None:
-            raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`")
+        found = await MetaCalls(self._meta, until=call.deadline).read(ListTargets())
         targets, is_operator = found.targets, call.is_operator
         usable = {one.name for one in targets if one.kind == "s3" and (is_operator or accounts & set(one.accounts))}
         for name in sorted(names - usable):
@@ -204,35 +192,8 @@ def _encode_non_operator_rules(new: Configuration, found: LinksFound) -> Replica
     ):
         message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
         raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
-    counts = found.level >= LINK_VERIFICATION_LEVEL
-    routes = (
-        one if one.target in approved else replace(one, kms=False, withholds=one.kms and counts) for one in rules.routes
-    )
+    routes = (one if one.target in approved else replace(one, kms=False, withholds=one.kms) for one in rules.routes)
     return replace(rules, routes=tuple(routes))
-
-
-def _check_rescan_keeps_replicas(rules: ReplicationRuleSet, found: LinksFound) -> None:
-    """Refuse a change of the replication rules that would start a second scan for existing versions to replicate, while
-    the cluster's feature level is below 4.
-
-    Such a scan would replicate the delete markers that lifecycle rules have created, and so delete objects at the
-    target.
-    """
-    if (
-        found.level >= LINK_VERIFICATION_LEVEL
-        or found.rules is None
-        or found.bucket is None
-        or not found.bucket.lifecycle
-    ):
-        return
-    for name in found.rules.targets:
-        routes = rules.rules_for_target(name)
-        if routes != found.rules.rules_for_target(name) and any(route.existing and route.markers for route in routes):
-            message = (
-                f"this change would delete the replicas at the target {name!r} of objects that lifecycle rules have "
-                "expired"
-            )
-            raise Refused("LevelTooLow", f"{message}; it needs feature level 4, see `trilith level`")
 
 
 def _rules_etag(rules: ReplicationRuleSet | None) -> str:

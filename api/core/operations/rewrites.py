@@ -97,7 +97,7 @@ class Rewrites:
         """Make the steward encrypt the unencrypted versions of a bucket. The caller must be allowed to use the bucket's
         key.
 
-        Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow, AccessDenied), and the errors of `KeyService`.
+        Raises Refused (NoSuchBucket, InvalidBucketState, AccessDenied), and the errors of `KeyService`.
         """
         bucket = (await self._buckets.find(name, call)).bucket
         if not bucket.encrypts_existing:

@@ -18,11 +18,9 @@ from api.core.access.check import Check
 from api.core.access.principal import Context
 from api.core.operations.commits import read
 from api.runtime.http.version_ids import version_id_of
-from cluster.errors import suppress_refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Version, VersionSelector
-from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListedVersion, ObjectsFound
-from metaraft.protocol.retry import level_too_low_error
+from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListedVersion
 from metaraft.protocol.search import FilterMatcher
 
 INDIVIDUALLY_AUTHORIZED_MAX = 128
@@ -59,7 +57,7 @@ async def search(
 ) -> SearchResultPage:
     """Return one page of search results. The caller must already be authorized to list the prefix.
 
-    Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+    Raises Refused (NoSuchBucket, InvalidArgument).
     """
     wanted = query.filter
     actions = [*compress((_TAGS, _HEADERS), (wanted.tags, wanted.metadata))]
@@ -70,11 +68,11 @@ async def search(
         )
 
     if await may_read_all():
-        found = await _run_search(meta, query, call)
+        found = await read(meta, query, call)
         if await may_read_all():  # check the permission again, because the search may have revealed newer access rules
             return SearchResultPage(found.objects, 0, found.next_after)
     public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, INDIVIDUALLY_AUTHORIZED_MAX)
-    found = await _run_search(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
+    found = await read(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
     allowed: Sequence[ListedObject] = found.objects
     for action in actions:
         allowed = [
@@ -114,9 +112,3 @@ async def _authorize_each_entry(
 def _entry_attributes(entry: Entry) -> Version:
     assert entry.attributes is not None, "the listing was requested with attributes"
     return entry.attributes
-
-
-async def _run_search(meta: Metadata, query: FindObjects, call: Call) -> ObjectsFound:
-    with suppress_refused("BadQuery"):  # the leader runs a release that cannot search
-        return await read(meta, query, call)
-    raise level_too_low_error(4, "A search")

@@ -121,15 +121,7 @@ class Uploads:
         commit_key = call.idempotency_key(
             "CreateUpload", bucket, key, (description, checksum, *new.idempotency_fields())
         )
-        try:
-            done = await self._commits.commit(command, call, commit_key)
-        except Refused as error:
-            if error.code == "LevelTooLow" and new.storage_class:
-                raise Refused("InvalidStorageClass", "No storage class is defined; use STANDARD") from None
-            if error.code != "LevelTooLow" or not command.initiator:
-                raise
-            done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)
-        return done.upload
+        return (await self._commits.commit(command, call, commit_key)).upload
 
     def reported_encryption(self, upload: Upload, requested: EncryptionChoice | None) -> EncryptionChoice | None:
         """Return the encryption of an upload as reported in the response to the request that created it."""

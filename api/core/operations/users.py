@@ -1,8 +1,7 @@
 """Adds, lists and removes users and their access keys.
 
 This module checks the format of names and keys; the state machine checks their uniqueness. Keys and ids that are not
-given are generated. A removed key is refused from the next request on. At feature level 1, other processes may accept
-the key for up to `api.core.access.keyring.CACHE_S` longer.
+given are generated. A removed key is refused from the next request on.
 
 A user with permissions on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A
 user without such permissions is a separate account, and loses that account if it gets permissions later.
@@ -18,13 +17,13 @@ from api.core.access.check import Check
 from api.core.access.external import is_external_iam_name, is_iam_name_of_external_user
 from api.core.access.identities import principal_with_policies
 from api.core.access.keyring import Keyring
-from api.core.access.new_policies import parse_new_policy
 from api.core.access.permissions import POLICY_NAME, BucketPermission, Grant, Permissions, build_permissions_policy
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
+from api.core.access.policies.document import parse
 from api.core.access.principal import Context
 from api.core.operations.commits import commit, read
 from api.core.operations.names import is_possible_bucket_name
-from cluster.errors import Refused, translate_refusal
+from cluster.errors import Refused
 from cluster.identity import ACCESS_KEY, Credentials, random_credentials, why_credentials_invalid
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -198,14 +197,7 @@ class Users:
                     "or grant more access with `trilith policy set BUCKET FILE`",
                 )
             after = page.next_after if page.more else None
-        command = JoinAccount(user.name, account, secrets.token_hex(32))
-        message = f"{user.name!r} has an account of its own, and moving it to another account needs feature level 3"
-        with translate_refusal(
-            "LevelTooLow",
-            "InvalidArgument",
-            f"{message}; add another user instead, with permissions on buckets or with --no-permissions",
-        ):
-            await commit(self._meta, command, call)
+        await commit(self._meta, JoinAccount(user.name, account, secrets.token_hex(32)), call)
         self._keyring.clear_cache()
 
     async def add_key(self, name: str, new: NewAccessKeyParameters, call: Call) -> Credentials:
@@ -335,7 +327,7 @@ class Users:
             self._sealer.seal(key.secret_key, key.access_key),
             expires_ms=new.expires_ms,
             description=new.description,
-            policy=await _access_key_policy(self._meta, new),
+            policy=_access_key_policy(new),
             external=new.external,
         )
         return key, row
@@ -348,12 +340,12 @@ class Users:
         return key.access_key, self._sealer.keyed_hash(key.secret_key), row.expires_ms, row.description, row.policy
 
 
-async def _access_key_policy(meta: AccessMetadata, new: NewAccessKeyParameters) -> str:
+def _access_key_policy(new: NewAccessKeyParameters) -> str:
     """Return the policy document of a new access key, or an empty string if it has none. Raises Refused
     (MalformedPolicy, InvalidArgument)."""
     if new.permissions is not None:
         return _policy_document(new.permissions, POLICY_CHARACTERS_MAX)
-    return (await parse_new_policy(meta, new.policy, "identity")).text if new.policy else ""
+    return parse(new.policy, "identity").text if new.policy else ""
 
 
 def _policy_document(permissions: Permissions, characters_max: int) -> str:

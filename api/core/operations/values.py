@@ -61,7 +61,7 @@ class NewObject[D: (ObjectDescription, MetadataChanges) = ObjectDescription]:
     def idempotency_fields(self) -> tuple[object, ...]:
         """Return the values that the fields after `description` contribute to an idempotency key.
 
-        A field that is not set contributes nothing, so that a release without that field computes the same key.
+        A field that is not set contributes nothing, so that a new field does not change the keys of other requests.
         """
         lock = self.lock and normalize_for_idempotency_key(self.lock)
         if self.storage_class:

@@ -329,8 +329,8 @@ class Upstream:
     def _check_origin_accepted_edge(self, reply: Reply, request_number: int) -> Reply:
         """Check that the origin treated the request as coming from an edge, and return the reply.
 
-        Raises Unavailable (EdgeRefused) otherwise. An API process without edge support omits the edge protocol's
-        response header `BODY`, and has authorized the request with the edge's address instead of the client's.
+        Raises Unavailable (EdgeRefused) otherwise. If the edge protocol's response header `BODY` is missing, the
+        request may have been authorized with the edge's address instead of the client's.
         """
         if BODY in reply.fields:
             # Ignore late replies to requests sent before the origin last refused this edge.
@@ -340,7 +340,7 @@ class Upstream:
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":
             refusal = "the origin does not accept the token of this edge; create a new one with `trilith edge add`"
         elif reply.status < 400 or reply.status == 403:
-            refusal = "the origin does not support edges; upgrade all of its hosts"
+            refusal = "the origin ignores the edge protocol; check its URL, and that no proxy removes headers"
         else:
             return reply
         reply.close()

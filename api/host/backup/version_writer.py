@@ -183,7 +183,7 @@ class VersionWriter:
         if old is None:
             if (choice := resolve_encryption(None, self._bucket)) is None:
                 return None, None
-            keys = ObjectKeys(self._cluster.client, self._keys)
+            keys = ObjectKeys(self._keys)
             # Use an encryption key that is not marked as hiding the object's digests (such as its MD5), so that the
             # restored version keeps its ETag.
             new = await keys.create_key(choice, (self._bucket.name, key), call, ObjectKey())

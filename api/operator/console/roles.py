@@ -9,7 +9,6 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from api.core.access.external import EXTERNAL_USERS_LEVEL
 from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim
 from api.core.access.sessions import Session, new_temporary_credentials, open_session
@@ -105,7 +104,6 @@ class RoleAssumer:
     async def _session_from_issuer_policies(
         self, request: Request, config: OidcConfig, identity: TokenIdentity, lasts_s: int
     ) -> Session:
-        await self.meta.require_level(EXTERNAL_USERS_LEVEL, "Policies from an issuer")
         request.notes.user, now = _session_name(identity), int(time.time())
         user = await sign_in(PermissionCollector(self.meta, self.account, request.deadline), config, identity.claims)
         return Session(new_temporary_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)

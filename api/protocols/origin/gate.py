@@ -20,7 +20,6 @@ from api.protocols.origin.protocol import (
     CLIENT,
     CREDENTIAL,
     ERROR,
-    FRAMES,
     MESSAGE_BYTES_MAX,
     PREFIX,
     TAGS,
@@ -89,8 +88,8 @@ class EdgeRequestMiddleware:
             return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
-        content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
-        if not isinstance(content, UnencryptedRangeStream) or (not reads_frames and content.found.version.saved_bytes):
+        content = response.stream
+        if not isinstance(content, UnencryptedRangeStream):
             return response.with_headers(((BODY, "content"),))
         body = encode(await self.chunks.build_chunk_references(request, content.found, content.span))
         return Response(

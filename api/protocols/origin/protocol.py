@@ -27,8 +27,7 @@ CLAIMED = f"{PREFIX}-claimed"
 """Request header: the unverified client addresses in `Request.claimed`, separated by spaces."""
 
 FRAMES = f"{PREFIX}-frames"
-"""Request header: `zstd` if the edge can read compressed chunks. Other edges receive decompressed content, like a
-client."""
+"""Request header: always `zstd`. An origin of version 0.5.0 sends references to compressed chunks only if it is set."""
 
 CALL = f"{PREFIX}-call"
 """Request header: the name of a call. It marks a request as the edge's own, rather than forwarded from a client."""
@@ -68,11 +67,7 @@ valid. A client may pause its download that long (`limits.send_idle_s`)."""
 
 
 class Reference(ChunkRef, frozen=True, array_like=True):
-    """A chunk reference with a `ticket` that allows the edge to fetch the chunk's blocks.
-
-    An older edge cannot decode a reference with compression frames, and so fails if a version is compressed during its
-    download.
-    """
+    """A chunk reference with a `ticket` that allows the edge to fetch the chunk's blocks."""
 
     ticket: bytes
 

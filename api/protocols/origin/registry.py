@@ -95,4 +95,4 @@ class EdgeRegistry:
 
 async def read_edges(meta: MetaCalls, name: str | None = None) -> EdgesFound:
     """Return all edges, or only the edge with this name. Raises Unavailable if the metadata cannot be read."""
-    return await meta.read_or_default(ListEdges(name), EdgesFound((), 0, 0))
+    return await meta.read(ListEdges(name))

@@ -54,9 +54,7 @@ async def create_bucket() -> Response:
     """Create a bucket. Returns 201."""
     scheme = await _read_scheme_from_body("a new bucket, which accepts only the field copies or coded")
     settings = services.access.initial_settings()
-    if scheme is not None and services.config.is_server and await operations.buckets.feature_level(request.call):
-        # Record that the client chose the redundancy. Skipped at feature level 0, where metadata members of an old
-        # release may refuse bucket settings.
+    if scheme is not None and services.config.is_server:  # record that the client chose the redundancy
         settings |= {SCHEME_CHOSEN_SETTING: b"1"}
     bucket = await operations.buckets.create(request.bucket, request.call, scheme, settings=settings)
     return json_response(201, descriptions.bucket_entry(bucket))

@@ -1,8 +1,8 @@
 """The JSON types of the REST API's responses, shared by the server and the client.
 
 Clients depend on the fields, so fields may be added but never changed. A new field needs a default, because the client
-also decodes the responses of older servers. The command line tool must start quickly, so this module imports only
-msgspec.
+also decodes the responses of servers that are not upgraded yet. The command line tool must start quickly, so this
+module imports only msgspec.
 """
 
 from typing import Annotated, Literal

@@ -29,7 +29,7 @@ from api.protocols.s3.protocol.responses import no_content_response, xml_respons
 from api.protocols.s3.protocol.unsupported_headers import not_implemented_error
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.tags import BUCKET_TAGS_MAX, check_tags
-from cluster.errors import Refused, TrilithError, translate_refusal
+from cluster.errors import Refused, TrilithError
 
 _ACCOUNT = "x-amz-account-id"
 _PATH = b"/v20180820/"
@@ -112,10 +112,7 @@ class S3ControlApi:
             return check_tags({**kept, **added}, BUCKET_TAGS_MAX) or None
 
         await self._authorize_tagging_operation(request, added, removed)
-        # On MethodNotAllowed, Terraform falls back to PutBucketTagging, as it does in AWS regions that lack these
-        # operations.
-        with translate_refusal("LevelTooLow", "MethodNotAllowed"):
-            await TAGS.update(self.buckets, request.bucket, apply_changes, request.call, (dict(added), removed))
+        await TAGS.update(self.buckets, request.bucket, apply_changes, request.call, (dict(added), removed))
         return no_content_response()
 
 

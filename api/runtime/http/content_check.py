@@ -1,6 +1,6 @@
 """Defines the headers with which a client can check, without a download, whether the cluster can read an object's data.
 
-Other object stores and earlier releases ignore the request header.
+Other object stores ignore the request header.
 """
 
 from collections.abc import Mapping

@@ -43,8 +43,8 @@ def selector_version_id(which: VersionSelector) -> str:
 def normalize_for_idempotency_key(value: Any) -> object:
     """Normalize the version selectors (`VersionSelector`) and retentions in a value, for an idempotency key.
 
-    A version id that releases below feature level 5 support gets the form that it has in those releases. So a retry
-    during an upgrade still finds the result of the first attempt.
+    A version counts by its revision if its id encodes one, and a retention by its mode and date. The form must not
+    change, so that a retry during an upgrade still finds the result of the first attempt.
     """
     if isinstance(value, VersionSelector):
         return value if value.revision == 0 else (value.revision,)

@@ -1,6 +1,7 @@
 """Tracks the last success and the last error of each background worker. The state is kept in memory, and is reset each
 time the steward acquires its lease."""
 
+import math
 from typing import Literal
 
 import msgspec
@@ -120,8 +121,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     unknown_proxy: tuple[str, float] | None = None
     """The most recent private address that forwarded a request without being a trusted proxy, and the time of that
     request."""
-    settings_checked_at: float | None = None
-    """When the process last confirmed that it uses its host's current settings. Earlier releases report None."""
+    settings_checked_at: float = -math.inf
+    """When the process last confirmed that it uses its host's current settings."""
     is_unsupervised: bool = False
     """Whether the process uses outdated settings and has no supervisor that could restart it."""
 

@@ -83,7 +83,7 @@ def write_shared_items(config: Config, items: Mapping[str, bytes]) -> None:
     }
     if values:
         mark_processes_outdated(config, change_settings(config, values, write=True))
-    if CERTIFICATE in items:  # renew the certificate if due: it may have been shared long ago, or by an earlier release
+    if CERTIFICATE in items:  # renew the certificate if due: it may have been shared long ago
         renew_certificate_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
         shared_item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written

@@ -53,7 +53,7 @@ async def _publish_disk_addresses(config: Config, meta: Metadata, change: Addres
     calls = MetaCalls(meta, config.timings)
     for zone in _zones_of_host(disks_in_use((await calls.read(GetSpace())).space), change):
         # A failed rename is harmless: the zone also works under its old name.
-        with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):
+        with suppress_refused("ZoneExists", "InvalidDisk"):
             await calls.commit(RenameZone(zone, change.address))
     addresses = {node.name: local_node_address(config, node) for node in config.chunkd if node.name in change.nodes}
     for disk in disks_in_use((await calls.read(GetSpace())).space):

@@ -1,5 +1,4 @@
-"""Reads and changes the registry of node keys (`cluster.node_keys.registry`). Changes can be repeated, and do nothing
-below feature level 3."""
+"""Reads and changes the registry of node keys (`cluster.node_keys.registry`). Changes can be repeated."""
 
 import ssl
 import time
@@ -22,7 +21,7 @@ from cluster.node_keys.registry import (
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetRegistry
-from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
+from metaraft.protocol.node_keys import HostState, SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 
 COMMIT_ATTEMPTS = 20
@@ -63,17 +62,15 @@ def own_registry_signer(config: Config) -> RegistrySigner:
 async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None = None) -> SyncState | None:
     """Read the registry and the shared files from the metadata, and update this host's copy of the registry.
 
-    Returns `last` itself if nothing has changed since, and None if the cluster has no registry, because it is below
-    feature level 3 or uses only Unix sockets. Raises Unavailable.
+    Returns `last` itself if nothing has changed since, and None if the cluster has no registry, because it uses only
+    Unix sockets. Raises Unavailable.
     """
     if not any_node_uses_tcp(config):
         return None
     check = own_peer_check(config)
     known = check.current_registry()
     version = last.version if last is not None and last.registry == known else 0
-    found = await MetaCalls(meta, config.timings).read_or_default(GetNodeKeys(known.signature, version), None)
-    if found is None or found.level < NODE_KEYS_LEVEL:
-        return None
+    found = await MetaCalls(meta, config.timings).read(GetNodeKeys(known.signature, version))
     if version and found.version == version:
         return last
     registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
@@ -165,8 +162,8 @@ def require_ca_key(config: Config) -> None:
         if time.monotonic() >= until:
             raise Refused(
                 "NoAuthority",
-                f"{folder} has no ca.key, which is needed to sign the certificates of new hosts and disks. From "
-                "feature level 3 on (`trilith level`), each running host with an API process or a steward receives "
-                "it from the other hosts. If no host has it, copy it from your backup into that directory",
+                f"{folder} has no ca.key, which is needed to sign the certificates of new hosts and disks. Each "
+                "running host with an API process or a steward receives it from the other hosts. If no host has it, "
+                "copy it from your backup into that directory",
             )
         time.sleep(0.1)

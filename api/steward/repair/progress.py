@@ -1,7 +1,6 @@
 """Runs the scans that the holder of the lease starts, and stores the progress of the repair.
 
-From feature level 4 on, all stewards share a scan (`api.steward.repair.shared_scans`). This process scans alone below
-that level, and if the scan is too small to be worth dividing.
+All stewards share a scan (`api.steward.repair.shared_scans`), unless it is too small to be worth dividing.
 """
 
 import math
@@ -24,7 +23,7 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import ReportRepair
-from metaraft.protocol.model import REPLICA_SCAN_LEVEL, RepairProgress, RepairScan
+from metaraft.protocol.model import RepairProgress, RepairScan
 from metaraft.protocol.queries.chunks import GetSliceScans
 from metaraft.protocol.scans import ScanTally, SliceScan
 from metaraft.protocol.slices import SLICES, Share
@@ -40,7 +39,6 @@ class RepairProgressTracker:
     """Runs repair scans and tracks the repair progress during one epoch of the steward's lease.
 
     `on_shared` is called when a scan is ready for all stewards to work on, and is None if stewards do not share scans.
-    `is_stored` is false at feature level 1, whose metadata cannot store the progress.
     """
 
     def __init__(
@@ -53,7 +51,6 @@ class RepairProgressTracker:
     ) -> None:
         self.now = RepairProgress(b"", "done", 0, 0)
         self.epoch = epoch
-        self.is_stored = True
         self._meta = meta
         self._nodes = nodes
         self._replicas = replicas
@@ -67,29 +64,13 @@ class RepairProgressTracker:
         self.now = replace(self.now, **changes)
 
     async def save(self, **changes: Any) -> None:
-        """Update the progress, and store it in the metadata for the other stewards and the operator. Fields that the
-        feature level does not support are omitted."""
+        """Update the progress, and store it in the metadata for the other stewards and the operator."""
         self.change(**changes)
         if not self._is_scanning_disks:
             self.change(changed_ms=self._meta.client.state_time_ms)
-        if self._nodes.space.level < REPLICA_SCAN_LEVEL:
-            self.change(count_ms=0)
         self._saved_at = trio.current_time()
-        try:
-            async with self._saving:
-                await self._meta.commit(ReportRepair(self.now, self.epoch))
-            self.is_stored = True
-        except Refused as error:
-            if error.code != "LevelTooLow":
-                raise
-            if self.now.count_ms:
-                await self.save(count_ms=0)
-            elif self.now.scan or self.now.unanswered:
-                await self.save(scan=None, unanswered=())
-            elif self.now.crowded:
-                await self.save(crowded=0)
-            else:
-                self.is_stored = False
+        async with self._saving:
+            await self._meta.commit(ReportRepair(self.now, self.epoch))
 
     async def record_created_files(self, sizes: Sequence[int]) -> None:
         """Add replicas or fragments that were created outside a scan to the progress."""
@@ -116,13 +97,10 @@ class RepairProgressTracker:
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._recorded_tally = (await self._read_shared_scan_progress(number))[0]
             await self.save(scan=replace(scan, number=number))
-            # The scan was stored in the metadata, which implies a feature level at which the stewards can divide it
-            # among themselves.
-            if self.now.scan is not None:
-                await self._nodes.space.read(since=trio.current_time())
-                self._on_shared()
-                return await self._wait_for_shared_scan(number, disks)
-        elif scan.step != "counting":
+            await self._nodes.space.read(since=trio.current_time())
+            self._on_shared()
+            return await self._wait_for_shared_scan(number, disks)
+        if scan.step != "counting":
             await self.save()
         return await self._scan_without_other_stewards(scan, disks, SliceScan(None, 0, cursor))
 
@@ -178,8 +156,7 @@ class RepairProgressTracker:
     async def _read_shared_scan_progress(self, number: int) -> tuple[ScanTally, bool]:
         """Return the combined counts of a scan that is divided among the stewards, and whether all its slices (ranges
         of chunk ids) are finished."""
-        found = await self._meta.read_or_default(GetSliceScans(number), None)
-        parts = () if found is None else found.slices
+        parts = (await self._meta.read(GetSliceScans(number))).slices
         return sum_scan_counts([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
 
     def _update_from_scan_counts(self, tally: ScanTally) -> None:

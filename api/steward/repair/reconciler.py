@@ -62,7 +62,7 @@ from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import RecordUnderReplicated
-from metaraft.protocol.model import REPLICA_SCAN_LEVEL, Outages, RepairProgress, RepairScan, SpaceInfo
+from metaraft.protocol.model import Outages, RepairProgress, RepairScan, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.scans import ScanTally
 from metaraft.protocol.slices import Share
@@ -211,7 +211,7 @@ class Reconciler:
             self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=is_known)
             if under_replicated and not is_known:
                 # The command uses revision 0, so that it does not invalidate a running replica scan.
-                with suppress_refused("LevelTooLow", "DisksChanged"):
+                with suppress_refused("DisksChanged"):
                     await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
 
     async def _repair_corrupt_or_missing_replicas(self) -> float:
@@ -251,7 +251,7 @@ class Reconciler:
                 or not {*tried.outages}.issuperset(current_outages(space))
                 or trio.current_time() >= tried.at + pause_s
             )
-        if triggered and is_done and not (due or self._check_soon) and self._may_scan_only_returned_disks(space, last):
+        if triggered and is_done and not (due or self._check_soon) and self._may_scan_only_returned_disks(last):
             await self._scan_returned_disks(epoch, disks, last)
         elif due or triggered or self._check_soon:
             self._check_soon = False
@@ -269,17 +269,13 @@ class Reconciler:
 
     # ---- disks that are back online
 
-    def _may_scan_only_returned_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
+    def _may_scan_only_returned_disks(self, last: RepairProgress) -> bool:
         """Return whether it suffices to scan only the disks that are back online, instead of all chunks.
 
         A small cluster never does that, because it scans all chunks in seconds, and then also moves the replicas that
         belong on those disks.
         """
-        return (
-            self._triggers.only_disks_returned
-            and space.level >= REPLICA_SCAN_LEVEL
-            and last.chunks > scanner.SAMPLED_MAX
-        )
+        return self._triggers.only_disks_returned and last.chunks > scanner.SAMPLED_MAX
 
     async def _scan_returned_disks(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
         """Scan the files of the disks whose chunk daemons are back online, and schedule a check of all chunks if a file
@@ -381,9 +377,7 @@ class Reconciler:
             await self._restore_chunks_found_by_scan(found, disks)
             if await self._maybe_finish_repair_early(found, disks):
                 return True
-            # Skip moving replicas at feature level 1, where the metadata cannot drop surplus replicas.
-            if progress.is_stored:
-                await progress.scan(RepairScan("moving", places_all=places_all), disks)
+            await progress.scan(RepairScan("moving", places_all=places_all), disks)
             found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
         return has_helped or found.remaining_repair_work < first
 
@@ -616,11 +610,10 @@ class Reconciler:
             # chunks that remain unrepaired.
             if not under_replicated and (under_replicated := self._triggers.unrepaired_count):
                 self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=False)
-            with suppress_refused("LevelTooLow"):
-                counted = RecordUnderReplicated(
-                    self._scan_start_revision, under_replicated, found.lost, self._progress.epoch
-                )
-                await self._meta.commit(counted)
+            counted = RecordUnderReplicated(
+                self._scan_start_revision, under_replicated, found.lost, self._progress.epoch
+            )
+            await self._meta.commit(counted)
         self._lost.record_replica_scan(found)
         _log.info("under_replication_counted", chunks=under_replicated, lost=found.lost)
 

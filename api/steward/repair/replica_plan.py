@@ -21,7 +21,7 @@ import msgspec
 
 from api.core.data.space import is_disk_down_too_long
 from cluster.placement import Placement
-from metaraft.protocol.model import OUTAGES_LEVEL, Disk, Outages, SpaceInfo
+from metaraft.protocol.model import Disk, Outages, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
@@ -189,6 +189,6 @@ def _replicas_to_keep(chunk: ListedChunk, holders: list[bytes], zones: Zones) ->
 
 
 def current_outages(space: SpaceInfo) -> Outages:
-    """Return the disks that the metadata records as down, or nothing below the feature level that can store them."""
+    """Return the disks that the metadata records as down."""
     down = ((disk.disk_id, disk.down_since_ms) for disk in space.disks if disk.down_since_ms is not None)
-    return tuple(sorted(down)) if space.level >= OUTAGES_LEVEL else ()
+    return tuple(sorted(down))

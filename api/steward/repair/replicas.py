@@ -199,7 +199,7 @@ class ReplicaManager:
     async def _recover_chunks_from_trash(self, lost: Sequence[LocatedChunk], node: ChunkClient) -> None:
         files = [found for one in lost for found in one.files if node.disk_id in {*found.file.holders} - found.there]
         if files:
-            with suppress(TrilithError):  # the disk accepts no writes, or its daemon runs an earlier release
+            with suppress(TrilithError):  # the disk accepts no writes
                 there = await node.undelete([found.file.chunk_id for found in files], deadline=self._meta.deadline())
                 for found in compress(files, there):
                     found.add_disks([node.disk_id], made=True)

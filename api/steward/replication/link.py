@@ -38,11 +38,9 @@ from metaraft.protocol.commands.replication import (
     RequeueKey,
 )
 from metaraft.protocol.model import VersionSelector
-from metaraft.protocol.originals import ORIGINALS_LEVEL
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.replication import (
-    LINK_VERIFICATION_LEVEL,
     BacklogEntry,
     Delivery,
     Link,
@@ -67,9 +65,8 @@ _RECHECK_TIMEOUT_S = 2.0
 """How long a stopping steward tries to queue a key for replication again, because its interrupted request for that key
 may reach the target late."""
 
-_CONCURRENT_CHANGE_CODES = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
-"""Error codes that are not logged, because they only mean that something was deleted or changed during a step, or that
-the feature level was raised."""
+_CONCURRENT_CHANGE_CODES = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged")
+"""Error codes that are not logged, because they only mean that something was deleted or changed during a step."""
 
 _log = get_logger("steward")
 
@@ -87,7 +84,6 @@ class LinkSender:
         self._error = link.obstacles.reason_for_work_share(cluster.share)
         self._is_usable = False
         self._routes: tuple[ReplicationRoute, ...] = ()
-        self._level = 0
         # Backlog entries whose `turn` is at most this value were queued before the replication rules and the target's
         # settings were last read, so they need no reload.
         self._checked_turn = 0
@@ -213,7 +209,7 @@ class LinkSender:
         if not link.waiting:
             self._retries.clear()
             return
-        if express and (self._level < LINK_VERIFICATION_LEVEL or not (link.copying or link.scan)):
+        if express and not (link.copying or link.scan):
             return
         share, start, with_others = self._cluster.share, "", trio.current_time() >= self._retries.others_at
         while self._is_usable:
@@ -248,7 +244,7 @@ class LinkSender:
         found = await self._cluster.meta.read(GetReplication(self._link.bucket))
         if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
-        self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
+        self._cluster = dataclasses.replace(self._cluster, ancestors=found.ancestors)
         if turn >= self._checked_turn:  # another task may have loaded newer replication rules in the meantime
             routes = () if found.rules is None else found.rules.routes
             if routes != self._routes:
@@ -354,9 +350,7 @@ class LinkSender:
         The commit is batched with others only while more keys are in progress than there are connections, so that the
         wait for the batch leaves no connection idle.
         """
-        if self._level < ORIGINALS_LEVEL:
-            delivery = replace(delivery, revision=0)
-        if len(self._busy) > PARALLEL_KEYS_MAX and not express and self._level >= RecordDeliveries.level_min:
+        if len(self._busy) > PARALLEL_KEYS_MAX and not express:
             await self._delivery_batches.add(RecordDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
         else:
             await self._record_delivery(waiting, delivery)
@@ -374,14 +368,8 @@ class LinkSender:
         )
 
     async def _record_missing_replica(self, waiting: BacklogEntry) -> None:
-        """Record that a version's replica is missing at the target, so that the version is sent again.
-
-        Below feature level 4, the version is sent with the `VersionOrigin` of its first attempt, so the target accepts
-        it only if no later version has arrived.
-        """
-        sends_again = self._level >= LINK_VERIFICATION_LEVEL
-        delivery = Delivery(self._link.link_id, "superseded" if sends_again else "pending")
-        await self._record_delivery(waiting, delivery, is_missing=sends_again)
+        """Record that a version's replica is missing at the target, so that the version is sent again."""
+        await self._record_delivery(waiting, Delivery(self._link.link_id, "superseded"), is_missing=True)
 
     async def _record_delivery_failure(
         self, waiting: BacklogEntry, delivery: Delivery, error: TrilithError, uploads: int

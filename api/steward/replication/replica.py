@@ -120,7 +120,8 @@ class Replica:
         """Return whether an object at the target carries this version's `VersionOrigin`, the header that identifies the
         source version of a replica.
 
-        The field `source` of that value is ignored, because a restore by a release of feature level 3 changed it.
+        The field `source` of that value is ignored, because old replicas may have another one: a restore once changed
+        it.
         """
         origin = self._parse_origin_header(target_headers)
         return origin is not None and replace(origin, source=self.origin.source) == self.origin

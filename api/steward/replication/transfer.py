@@ -261,22 +261,10 @@ class Transfer:
 
     async def _send_tag_or_lock_change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
         """Send a change of an object's tags or lock to the target, with the headers that stop another Trilith cluster
-        from replicating the change back.
-
-        A Trilith cluster below feature level 4 refuses these headers. It replicates back only changes to versions that
-        originated there, so only those changes must wait for its upgrade.
-        """
-        if self._is_trilith:
-            marks = {REPLICA: format_version_origin(replace(self._replica.origin, revision=self._version.revision))}
-            with suppress_refused("InvalidArgument", "NotImplemented"):
-                await self._remote.run(lambda client: request(client, marks))
-                return
-            if self._version.origin.source:
-                raise Refused(
-                    "LevelTooLow",
-                    "a change to a replica can be replicated only to a cluster at feature level 4 or higher",
-                )
-        await self._remote.run(lambda client: request(client, {}))
+        from replicating the change back."""
+        origin = replace(self._replica.origin, revision=self._version.revision)
+        marks = {REPLICA: format_version_origin(origin)} if self._is_trilith else {}
+        await self._remote.run(lambda client: request(client, marks))
 
     async def _verify_replica(self, version_id: str, replica_headers: Message) -> Delivery:
         """Compare the replica with the version, and return the state `completed` if they match.

@@ -106,8 +106,8 @@ class _RewriteAttempt:
     async def _refuse_vault_key_if_locked(self) -> None:
         """Refuse to encrypt a locked version with a key that is stored in Vault.
 
-        Raises Refused (ObjectLocked) before any data is moved. From feature level 4 on, the command `Rewrite` also
-        checks this, by the cluster's clock.
+        Raises Refused (ObjectLocked) before any data is moved. The command `Rewrite` also checks this, by the cluster's
+        clock.
         """
         lock, default = self._version.lock, self._bucket.encryption
         if lock is None or default is None or default.protection_level < 2:

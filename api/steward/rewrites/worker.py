@@ -53,7 +53,7 @@ need buffers, while small versions mostly cost commits."""
 _CONCURRENT_CHANGE_CODES = frozenset(
     {
         *("NoSuchBucket", "NoSuchUpload", "ObjectGone", "NotQueued", "DraftChanged"),
-        *("PutAgain", "NamedKeyChanged", "NoSlices"),
+        *("PutAgain", "NamedKeyChanged"),
     }
 )
 """The error codes which mean that something changed during a rewrite attempt. The next pass finds the version again if
@@ -118,8 +118,7 @@ class _RewriteWorker:
     async def step(self) -> float:
         """Process one page of each bucket's rewrite queue, and return the seconds until the next step. Raises the
         errors of the metadata client."""
-        found = await self._meta.read_or_default(ListRewrites(), None)
-        buckets = {} if found is None else found.buckets
+        buckets = (await self._meta.read(ListRewrites())).buckets
         if self._done and not buckets:
             _log.info("versions_rewritten", versions=self._done)
             self._done = 0

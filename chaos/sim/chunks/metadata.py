@@ -19,7 +19,6 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
@@ -58,11 +57,10 @@ class SimulatedMetadata:
         self,
         world: World,
         on_change: Callable[[list[bytes], AnyCommand], None],
-        level: int = LEVEL,
         rows: ChangeTrackingRows | None = None,
     ) -> None:
         self.rows = ChangeTrackingRows() if rows is None else rows
-        initialize_state_rows(self.rows, level)
+        initialize_state_rows(self.rows, LEVEL)
         self.available_from = -math.inf
         self._machine = Machine(self.rows)
         self._world = world
@@ -120,7 +118,7 @@ class MetadataClient:
         not_after_ms = world.now_ms + int(1000 * (deadline - trio.current_time())) + 1000
         envelope = _encode(
             Envelope(
-                version=max(required_feature_level(known), 2 if access_revision else 1),
+                version=LEVEL,
                 space=DEFAULT_SPACE,
                 key=key or world.random.randbytes(16),
                 not_after_ms=not_after_ms,

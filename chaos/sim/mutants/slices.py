@@ -13,16 +13,14 @@ from api.steward.lease import StewardLease
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_slices import simulate
 from metaraft.protocol.slices import Share
-from metaraft.query import replication as backlogs
 from metaraft.rows.slices import LEASE_EPOCH_MAX
-from metaraft.state import lease, replication, slices
+from metaraft.state import replication, slices
 
 _slice_mutant = partial(mutant, simulator=simulate)
 
 _ALONE = "slices: only one steward works on a key at a time"
 _EPOCH = "slices: a command with an old epoch has no effect"
 _FAIR = "slices: each running steward gets a fair share"
-_LEVEL = "slices: from feature level 4 on, holding the lease does not grant any slices"
 
 
 @_slice_mutant("gives out held slices", slices, "_unassigned_slices", _ALONE)
@@ -38,9 +36,9 @@ def _(original: Any, counters: Any, renewed_ms: int) -> Any:
 
 
 @_slice_mutant("changes a share during the work", steward_lease, "RenewShare", _ALONE)
-def _(original: Any, holder: str, lease_epoch: int, epoch: int, _is_working: bool) -> Any:
+def _(original: Any, holder: str, lease_epoch: int, epoch: int, _is_working: bool, rest_ms: int | None) -> Any:
     """a steward's part of the key space changes before the steward has stopped working on it"""
-    return original(holder, lease_epoch, epoch, is_working=False)
+    return original(holder, lease_epoch, epoch, is_working=False, rest_ms=rest_ms)
 
 
 @_slice_mutant("hands over with requests in flight", StewardLease, "_run_share_workers", _ALONE)
@@ -53,12 +51,6 @@ def _(original: Any, holder: Any, run: Any, workers: Any) -> Any:
 def _(*_: Any) -> bool:
     """a steward's listing of pending work also includes the keys that are assigned to other stewards"""
     return True
-
-
-@_slice_mutant("overlooks the holder of the lease", slices, "_must_wait_for_lease_holder", _ALONE)
-def _(*_: Any) -> bool:
-    """slices are handed out while the lease holder still works on all keys, as it does below feature level 4"""
-    return False
 
 
 @_slice_mutant("renews a share by its name", slices, "_is_share_owned_by_sender", _EPOCH)
@@ -83,24 +75,6 @@ def _(*_: Any) -> bool:
 def _(original: Any, held: Any, own: Any) -> Any:
     """a steward keeps its entire part of the key space when another steward appears"""
     return original(held, own) | own.share.slices
-
-
-@_slice_mutant("accepts the lease for slices", slices, "_epoch_has_assigned_work", _LEVEL)
-def _(original: Any, counters: Any, epoch: int) -> Any:
-    """the commands of a steward from an earlier release, which holds no part of the key space, are applied"""
-    return original(counters, epoch) or epoch == lease.read_lease(counters).epoch
-
-
-@_slice_mutant("lists work for an earlier release", backlogs, "work_share_for_query", _LEVEL)
-def _(original: Any, rows: Any, epoch: int | None) -> Any:
-    """a steward from an earlier release gets pending work from the entire key space"""
-    return original(rows, epoch or 0)
-
-
-@_slice_mutant("leaves the lease to an earlier release", lease, "_has_unexpired_work_assignments", _LEVEL)
-def _(*_: Any) -> bool:
-    """a steward from an earlier release, which holds no part of the key space, keeps the lease"""
-    return False
 
 
 @_slice_mutant(

@@ -2,12 +2,11 @@
 
 | invariant | meaning |
 |---|---|
-| order | two requests for one key are in flight only if the lease or share of the earlier steward has expired |
+| order | two requests for one key are in flight only if the share of the earlier steward has expired |
 | fencing | no command is accepted after a slice of its share has been given to another share |
-| level | from feature level 4 on, a steward without a share finds no work, and its commands are refused |
 | rate | all stewards together stay within a rate limit |
 | obstacles | the success of one steward does not hide the error of another |
-| convergence | in the end, the shares are fair, all keys are sent, and a steward with a share holds the lease |
+| convergence | in the end, the shares are fair, and all keys are sent |
 """
 
 from collections import defaultdict
@@ -19,27 +18,21 @@ from chaos.sim.chunks.world import World
 from metaraft.check.features import find_overlapping_steward_assignments
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.replication import RecordLinkError
-from metaraft.protocol.commands.steward import AcquireLease, RenewShare
+from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.queries import AnyQuery, QueryResult
-from metaraft.protocol.queries.replication import BacklogFound, ListBacklog
-from metaraft.protocol.results import Failed, LeaseGranted, Result, ShareGranted
-from metaraft.protocol.slices import SLICES, SLICES_LEVEL, Share
-from metaraft.rows.lookups import feature_level
-from metaraft.rows.slices import LEASE_EPOCH_MAX
+from metaraft.protocol.results import Failed, Result, ShareGranted
+from metaraft.protocol.slices import SLICES, Share
 
 
 class SliceCheckingMetadata(SimulatedMetadata):
-    """The simulated metadata, extended to check the invariants of how stewards divide the key space into slices. It
-    starts at feature level 3.
+    """The simulated metadata, extended to check the invariants of how stewards divide the key space into slices.
 
     `sent` has the keys of all requests that the stewards have sent.
     """
 
     def __init__(self, world: World) -> None:
-        super().__init__(world, lambda _keys, _command: None, SLICES_LEVEL - 1)
+        super().__init__(world, lambda _keys, _command: None)
         self.sent: list[str] = []
-        self.lease_holder = ""
         # For each slice of the key space, the epoch (sequence number) of its newest assignment to a steward.
         self._epochs = [0] * SLICES
         # Maps the epoch (sequence number) of each steward's assignment to the assigned slices of the key space and the
@@ -52,21 +45,11 @@ class SliceCheckingMetadata(SimulatedMetadata):
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         result = super().apply(command, envelope)
         match command, result:
-            case AcquireLease(holder), LeaseGranted(epoch):
-                self.lease_holder = holder
-                self._record_slice_assignment(Share(epoch))
-            case RenewShare(holder), ShareGranted(lease_epoch, share):
-                self.lease_holder = holder if lease_epoch else self.lease_holder
+            case RenewShare(), ShareGranted(share=share):
                 self._record_slice_assignment(share)
             case RecordLinkError(epoch=epoch), _ if not isinstance(result, Failed):
                 self._check_fencing(epoch)
         return result
-
-    def answer_query(self, query: AnyQuery) -> QueryResult:
-        found = super().answer_query(query)
-        if isinstance(query, ListBacklog) and isinstance(found, BacklogFound) and found.waiting:
-            self._check_steward_has_slices(query.epoch or 0)
-        return found
 
     def record_request(self, key: str, epoch: int, ends_at: float) -> None:
         """Record that a steward sends a request for a key, and check that no other live steward is sending the same
@@ -91,11 +74,6 @@ class SliceCheckingMetadata(SimulatedMetadata):
         for wrong in find_overlapping_steward_assignments(self.rows):
             self._world.fail("order", wrong)
 
-    def _check_steward_has_slices(self, epoch: int) -> None:
-        if epoch <= LEASE_EPOCH_MAX and feature_level(self.rows) >= SLICES_LEVEL:
-            self._world.fail("level", "a steward without a share of the slices is still doing work")
-
     def _check_fencing(self, epoch: int) -> None:
-        self._check_steward_has_slices(epoch)
         if any(self._epochs[number] != epoch for number in self._granted[epoch][0].slice_numbers):
             self._world.fail("fencing", f"a command with the outdated epoch {epoch} was accepted")

@@ -260,11 +260,11 @@ async def test_a_removed_edge_serves_nothing_from_its_cache(tmp_path):
 
 @pytest.mark.parametrize("status", [200, 403])
 async def test_a_decision_of_an_origin_that_ignores_edges_is_not_passed_on(tmp_path, status):
-    async def previous(_scope, _receive, send):
+    async def ignoring(_scope, _receive, send):
         await send({"type": "http.response.start", "status": status, "headers": [(b"content-length", b"0")]})
         await send({"type": "http.response.body"})
 
-    async with running_cluster() as cluster, running_edge(cluster, tmp_path, origin_app=previous) as edge:
+    async with running_cluster() as cluster, running_edge(cluster, tmp_path, origin_app=ignoring) as edge:
         assert (await edge.get("/objects/a")).json["code"] == "EdgeRefused"
 
 

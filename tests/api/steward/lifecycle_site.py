@@ -14,6 +14,7 @@ from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import ListVersions
+from metaraft.protocol.slices import Share
 from metaraft.rows.schema import Kind
 from tests.api.local_metadata import FakeMetadata
 from tests.metaraft.metadata import COPIES, disk_id, put
@@ -57,8 +58,13 @@ class ExpiringBucket:
     async def work(self, day=None):
         if day is not None:
             self.at(day)
-        await Expiration(self.meta, Timings()).run_due_scans(0)
+        await self.run_due_scans()
         return self.left()
+
+    async def run_due_scans(self):
+        """Work as the only steward: as the holder of the lease, and then on all ranges."""
+        for held in (0, Share(0)):
+            await Expiration(self.meta, Timings()).run_due_scans(held)
 
     def left(self, bucket="b"):
         versions = self.meta.state.ask(ListVersions(bucket)).versions

@@ -25,7 +25,7 @@ async def test_a_new_drive_gets_the_capacity_of_the_drive_that_it_replaces(tmp_p
             await sync_disk_attributes(meta, nodes, space := await nodes.space.read(since=trio.current_time()))
             return [disk for disk in space.disks if disk.capacity]
 
-        await o.disks.clients[0].set_capacity(5 * GIB, deadline=meta.deadline())  # as below level 5
+        await o.disks.clients[0].set_capacity(5 * GIB, deadline=meta.deadline())  # an old disk's row lacks it
         await until(align)
         await stop_daemon(o, 0)
         await meta.commit(RegisterDisk(replace((await align())[0], capacity=None, weight=7)))

@@ -19,12 +19,11 @@ from cluster.errors import Refused, Unavailable
 from metaraft.protocol.clock import TOLERANCE_MS, ClockReading
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
-from metaraft.protocol.commands.chunks import DropGarbage, DropHolder, MarkGarbage, ReleaseChunkReferences
+from metaraft.protocol.commands.chunks import DropGarbage, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.retry import level_too_low_error
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import raises_code, refusal
 from tests.api.steward.local_steward import (
@@ -139,24 +138,6 @@ async def test_much_garbage_is_collected_in_small_steps(tmp_path: Path, monkeypa
         assert replicas(o) == Counter()
         assert sum(isinstance(command, ReleaseChunkReferences) for command in o.meta.commits) == 3 + 2
         assert sum(isinstance(command, MarkGarbage) for command in o.meta.commits) == 1 + 1 + 3
-
-
-async def test_below_level_4_each_replica_is_dropped_by_a_command_of_its_own(tmp_path):
-    failures = [Unavailable("NoQuorum", "no leader answered")]
-
-    async def refuse(command):
-        if isinstance(command, DropGarbage):
-            raise level_too_low_error(4)
-        if isinstance(command, DropHolder) and failures:
-            raise failures.pop()
-
-    async with steward(tmp_path) as (o, s):
-        await stored(o, "a")
-        await delete(o, "a")
-        o.meta.before = refuse
-        await refusal("NoQuorum", s.rounds(2))
-        await s.round()
-        assert (replicas(o), rows(o)) == (Counter(), {})
 
 
 # ---- what is kept

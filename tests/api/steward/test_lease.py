@@ -14,7 +14,7 @@ from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.commands.steward import AcquireLease, RenewShare, ReserveRateLimitTime
+from metaraft.protocol.commands.steward import RenewShare, ReserveRateLimitTime
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from tests.api.local_metadata import FakeMetadata
 from tests.metaraft.metadata import START_MS
@@ -31,7 +31,7 @@ class Clocked(FakeMetadata):
         self.before = self._arrive_now
 
     async def _arrive_now(self, command: Command | Query) -> None:
-        assert isinstance(command, AcquireLease | RenewShare | ReserveRateLimitTime)
+        assert isinstance(command, RenewShare | ReserveRateLimitTime)
         if not isinstance(command, ReserveRateLimitTime) and command.holder in self.cut_off:
             await trio.sleep(Timings().metadata_deadline_s)
             raise Unavailable("NoQuorum", "cut off")
@@ -49,7 +49,7 @@ class Worker:
 
     async def run(self) -> None:
         with self.scope:
-            await self._lease.hold(self._work)
+            await self._lease.hold(self._work, lambda _share: [workers.Worker("idle", trio.sleep_forever, 1.0)])
 
     async def _work(self, epoch: int) -> None:
         began = trio.current_time()

@@ -125,7 +125,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
         for hour in range(12, 24):
             site.at(day + hour / 24)
             with pytest.raises(Unavailable) if hour < 15 else nullcontext():
-                await Expiration(site.meta, Timings()).run_due_scans(0)
+                await site.run_due_scans()
         assert len(set(read)) == count
         assert len(read) <= count + 2 * 3, "each page also reads two rows after it"
 

@@ -23,7 +23,7 @@ from metaraft.protocol.queries.lifecycle import GetLifecycle, SampleKeys
 from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, FilterCondition, LifecycleFilter
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
-from metaraft.rows.schema import LEVEL, Kind, bucket_key
+from metaraft.rows.schema import Kind, bucket_key
 from tests.api.steward.lifecycle_site import DAY_MS, GLACIER, IA, Classes, ExpiringBucket, days, moves
 from tests.metaraft.corruption import writing
 from tests.metaraft.databases import new_store, open_store
@@ -101,7 +101,7 @@ def shares_of(site, names):
 
 
 def worker_of(site):
-    return Expiration(site.meta, Timings(), lambda: LEVEL)
+    return Expiration(site.meta, Timings())
 
 
 async def divided(site):
@@ -146,7 +146,7 @@ def has_work(site, share):
 @pytest.mark.usefixtures("small_steps")
 async def test_only_the_holder_of_an_open_range_moves_its_cursor():
     site = ExpiringBucket()
-    epoch, shares = await divided(site)
+    _, shares = await divided(site)
     found = site.meta.state.ask(GetLifecycle("b"))
     other, own = sorted(shares, key=lambda share: share.has_slice(slice_of_scan_range(1, 0, SCAN_RANGES_MAX)))[1:]
     end = ApplyExpiries("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, None), own.epoch, 0)
@@ -156,11 +156,6 @@ async def test_only_the_holder_of_an_open_range_moves_its_cursor():
     assert site.meta.state.code(replace(end, epoch=own.epoch + 99)) == "StaleSteward"
     site.do(end)
     assert site.meta.state.code(end) == "RulesChanged"
-
-    site.do(ApplyExpiries("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, found.scan.cursor), epoch))
-    # As a steward of an earlier release, which ignores the ranges.
-    await Expiration(site.meta, Timings()).run_due_scans(epoch)
-    assert site.left() == []
 
 
 def filled(directory, count):

@@ -144,19 +144,18 @@ SESSION_CLAIMS = ("amr", "aud", "email", "oaud", "sub")
 claims."""
 
 _TAG_KEY = re.compile(rf"(?:{'|'.join(_TAGS.lower().split())})/[^/\s][^\x00-\x1f]{{0,127}}")
-_CLAIM_AT_LEVEL_2 = re.compile(r"(?:saml|[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w./~-]+)?):[\w-]{1,64}")
+_SAML_OR_DOMAIN_CLAIM = re.compile(r"(?:saml|[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w./~-]+)?):[\w-]{1,64}")
+"""Matches the condition key of any claim from SAML, or from an issuer whose name is a plain domain and path."""
+
 _CLAIM = re.compile(rf"(?!(?:aws|s3|iam|sts):[a-z])[a-z0-9.:-]+(?:/[!-~]*)?:(?:{'|'.join(SESSION_CLAIMS)})")
 """Matches the condition key of a claim from any issuer that the configuration accepts, such as
 `keycloak:8443/realms/staff/:sub`."""
 
 
-def is_known_condition_key(name: str, level: int) -> bool:
-    """Return whether a name is an S3, IAM, STS or global condition key that the releases of this feature level
-    accept."""
+def is_known_condition_key(name: str) -> bool:
+    """Return whether a name is an S3, IAM, STS or global condition key."""
     name = name.lower()
-    if name in CONDITION_KEYS or _TAG_KEY.fullmatch(name) or _CLAIM_AT_LEVEL_2.fullmatch(name):
-        return True
-    return level >= 3 and bool(_CLAIM.fullmatch(name))
+    return name in CONDITION_KEYS or any(one.fullmatch(name) for one in (_TAG_KEY, _SAML_OR_DOMAIN_CLAIM, _CLAIM))
 
 
 def spelling_hint(name: str) -> str:

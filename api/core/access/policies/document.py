@@ -132,11 +132,11 @@ class _StatementsByAction(dict[str, tuple[Statement, ...]]):
         return found
 
 
-def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3) -> Policy:
+def parse(document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
     """Validate and compile a policy document. For a bucket policy, `bucket` is the name of its bucket.
 
-    With `level` 2, only documents that the releases of that feature level can read are accepted. Raises Refused
-    (MalformedPolicy) with a message that gives the statement, the element, its value and what is allowed.
+    Raises Refused (MalformedPolicy) with a message that gives the statement, the element, its value and what is
+    allowed.
     """
     try:
         text = decode_policy_text(document if isinstance(document, bytes) else document.encode(errors="replace"))
@@ -146,14 +146,12 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
         if version not in _VERSIONS:
             raise PolicyFault(f"Version: {format_json_value(version)} is neither {' nor '.join(_VERSIONS)}")
         if "Id" in policy:
-            if kind == "identity" and level < 3:
-                raise PolicyFault("Id: this element is only allowed in bucket policies and trust policies")
             require_string(policy["Id"], "Id")
         given = policy.get("Statement")
         values = [given] if isinstance(given, JsonObject) else given
         if not isinstance(values, list) or not values:
             raise PolicyFault("Statement: a policy needs one statement, or a list of at least one statement")
-        reader = StatementReader(kind, bucket, variables=version == "2012-10-17", level=level)
+        reader = StatementReader(kind, bucket, variables=version == "2012-10-17")
         if DIALECT in policy:
             return _compile_minio_policy(text, policy, values, reader)
         statements = tuple(_compile_statement(reader, number, value) for number, value in enumerate(values, 1))

@@ -327,8 +327,8 @@ def _translate_conditions(given: object) -> dict[str, Json]:
             raise PolicyFault(f"Condition: {operator} has no condition key")
         for written, wanted in require_object(keys, f"Condition: {operator}").items():
             if not (
-                is_known_condition_key(written, 3)
-                or is_known_condition_key(f"{written}/tag", 3)
+                is_known_condition_key(written)
+                or is_known_condition_key(f"{written}/tag")
                 or written.lower() in MINIO_ONLY_KEYS
             ):
                 raise PolicyFault(

@@ -1,8 +1,7 @@
 """Reads, validates and compiles the statements of a policy.
 
 S3 refuses a bucket policy with an unknown action or condition key, or with an action that applies to none of its
-resources. IAM stores such policies, and the unknown parts match nothing; `lint` finds these parts. The releases of
-feature level 2 are as strict with all policies as with bucket policies.
+resources. IAM stores such policies, and the unknown parts match nothing; `lint` finds these parts.
 """
 
 import re
@@ -50,7 +49,6 @@ ELEMENTS = (
 )
 
 _SOURCE_IP = "aws:sourceip"
-_FEDERATED_AT_LEVEL_2 = re.compile(r"Federated:[\w.:/~-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -133,13 +131,11 @@ class StatementReader:
     """For a bucket policy, the name of its bucket."""
     variables: bool
     """Whether the policy's language version supports variables."""
-    level: int
-    """The feature level whose releases must be able to read the policy."""
 
     @property
     def strict(self) -> bool:
         """Whether parts of a statement that can have no effect are refused."""
-        return self.kind == "bucket" or self.level < 3
+        return self.kind == "bucket"
 
     def read(self, number: int, value: object) -> Statement:
         """Compile a statement."""
@@ -225,9 +221,6 @@ class StatementReader:
             for kind in listed
             for each in require_strings(listed[kind], kind)
         }
-        for name in names:
-            if self.level < 3 and name.startswith("Federated:") and not _FEDERATED_AT_LEVEL_2.fullmatch(name):
-                raise PolicyFault(f"{element}: {format_json_value(name)} may only contain letters, digits and _.:/~-")
         return frozenset(names), excepted
 
     def _read_action(self, name: str) -> frozenset[str]:
@@ -238,10 +231,6 @@ class StatementReader:
             raise PolicyFault(
                 f"Action: {format_json_value(name)} is not an action of s3; a bucket policy controls only s3 actions"
             )
-        if self.level < 3 and cluster_actions_in_patterns([name]):
-            raise PolicyFault(f"Action: {format_json_value(name)} is an action for cluster administrators")
-        if self.level < 3 and name != "*" and found & PAST_ACTIONS:
-            raise PolicyFault(f"Action: {format_json_value(name)} is an action on a bucket's snapshots or history")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
             raise PolicyFault(f"Action: {format_json_value(name)} is not an action that a role's trust policy controls")
         return found
@@ -283,13 +272,13 @@ class StatementReader:
 
     def _check_condition_keys_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
         for condition in conditions:
-            if not is_known_condition_key(condition.key, self.level):
+            if not is_known_condition_key(condition.key):
                 message = f"{format_json_value(condition.written_key)} is not a condition key of s3, iam, sts or aws"
                 raise PolicyFault(f"Condition: {condition.operator}: {message}{spelling_hint(condition.key)}")
         of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
         for variable in sorted(variables, key=lambda each: each.key):
             key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
-            if not is_known_condition_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
+            if not is_known_condition_key(key):
                 message = (
                     f"the variable {format_json_value(f'${{{key}}}')} is not a known condition key{spelling_hint(key)}"
                 )

@@ -57,8 +57,7 @@ async def storage_schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
     until they are rewritten. Their lists of names are empty.
     """
     found = await buckets_by_scheme(meta)
-    if (listed := await meta.read_or_default(ListErasureSchemes(), None)) is not None:
-        for coding in listed.codings:
-            if not coding.pool:  # an erasure coding scheme that specifies a disk pool belongs to a storage class
-                found.setdefault(coding, [])
+    for coding in (await meta.read(ListErasureSchemes())).codings:
+        if not coding.pool:  # an erasure coding scheme that specifies a disk pool belongs to a storage class
+            found.setdefault(coding, [])
     return found

@@ -40,13 +40,13 @@ class BucketNotifications:
 
         With `test`, each target whose rules are new or changed must first acknowledge S3's test event.
 
-        Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+        Raises Refused (NoSuchBucket, InvalidArgument).
         """
         rules = await self._resolve_minio_targets(rules, call)
         check_rules(rules)
         found, stored = await self._read_bucket_and_rules(bucket, call)
         before = decode_rules(stored)
-        if not rules and not before:  # succeeds even if the cluster's feature level is too low for notifications
+        if not rules and not before:
             return
         targets = await self._authorize_targets(found, rules, before, call)
         if test:
@@ -62,7 +62,7 @@ class BucketNotifications:
     async def edit_rules(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
         """Apply `edit` to a bucket's current rules, store the result and return it. No test event is sent.
 
-        Retries if the rules change concurrently. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+        Retries if the rules change concurrently. Raises Refused (NoSuchBucket, InvalidArgument).
         """
         while True:
             found, stored = await self._read_bucket_and_rules(bucket, call)
@@ -90,7 +90,6 @@ class BucketNotifications:
     async def _read_bucket_and_rules(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
         """Return a bucket and its encoded rules, keyed by target name."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
-        # Metadata members that run older releases do not support the GetFeed query.
         state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None
         subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
         return bucket, {one.name: one.config for one in subscribers}

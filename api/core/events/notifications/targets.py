@@ -63,7 +63,7 @@ class Targets:
     async def add(self, new: NewTarget, call: Call) -> TargetEntry:
         """Add a target without connecting to it. By default the buckets of root's account may use it.
 
-        Raises Refused (InvalidArgument, MissingExtra, NoSuchUser, TargetExists, TooManyTargets, LevelTooLow).
+        Raises Refused (InvalidArgument, MissingExtra, NoSuchUser, TargetExists, TooManyTargets).
         """
         blank = Target(
             new.name, definitions.target_kind_from_url(new.url), "", accounts=(call.principal.name,), blocks=new.blocks
@@ -84,7 +84,6 @@ class Targets:
 
         Raises Refused (TargetInUse) if a rule still uses the target.
         """
-        await self._meta.require_level(3, "a target")
         for _, state in (await subscriptions_by_target(self._meta, call.deadline)).get(name, ()) if force else ():
             await commit(self._meta, RemoveSubscription(state.subscription.id), call)
         await commit(self._meta, RemoveTarget(name), call, call.idempotency_key("RemoveTarget", "", name, None))
@@ -152,7 +151,6 @@ class Targets:
         return moved
 
     async def _read_target(self, name: str, call: Call) -> Target:
-        await self._meta.require_level(3, "a target")
         return (await read(self._meta, GetTarget(name), call)).targets[0]
 
     async def _read_subscriptions(self, name: str, bucket: str, call: Call) -> list[tuple[Feed, SubscriptionState]]:
@@ -164,11 +162,6 @@ class Targets:
         raise Refused("NoSuchRule", f"no {f'rule of {bucket[:80]!r}' if bucket else 'bucket'} sends events to {name!r}")
 
     async def _apply_change_and_store_target(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
-        await self._meta.require_level(3, "a target")
-        if change.session_token or change.virtual_host or change.losses:
-            await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
-        if change.format == "minio":
-            await self._meta.require_level(4, "MinIO's message format")
         began = trio.current_time()
         target = await trio.to_thread.run_sync(definitions.apply_target_change, before, change, self._sealer)
         call.extend_deadline(began)

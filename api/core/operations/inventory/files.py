@@ -82,7 +82,7 @@ class CsvFormatter:
     def format_line(self, entry: ListedObject | ListedVersion) -> str:
         """Return the CSV line for one listing entry. The listing must have been read with attributes."""
         version = entry.attributes
-        assert version is not None, "a member that supports inventories also returns attributes in listings"
+        assert version is not None, "the listing was requested with attributes"
         is_marker, cells = isinstance(version.body, DeleteMarker), [self._bucket.name, quote(entry.key)]
         if isinstance(entry, ListedVersion):
             cells += [

@@ -13,7 +13,7 @@ from api.core.operations.commits import commit, read
 from api.core.operations.inventory.configuration import InventoryConfiguration, check_configuration
 from api.core.operations.inventory.permissions import authorize_configuration, authorize_report_generation
 from api.core.operations.jobs.actors import CallWithContext, build_job_caller_record
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.inventory import SetInventory, StartInventoryReport
 from metaraft.protocol.inventory import Inventory, InventoryDefinition
@@ -34,10 +34,7 @@ class Inventories:
 
     async def list_all(self, bucket: str, call: Call) -> list[Inventory]:
         """Return all inventories of a bucket, ordered by id."""
-        with suppress_refused("BadQuery"):  # the leader runs a release without inventories
-            return [one for _, one in (await read(self.meta, GetInventories(bucket), call)).inventories]
-        await read(self.meta, GetBucket(bucket), call)
-        return []
+        return [one for _, one in (await read(self.meta, GetInventories(bucket), call)).inventories]
 
     async def find(self, bucket: str, name: str, call: Call) -> Inventory:
         """Return the inventory with this id. Raises Refused (NoSuchInventory) if there is none."""
@@ -49,7 +46,7 @@ class Inventories:
     async def put(self, bucket: str, name: str, configuration: InventoryConfiguration, acting: CallWithContext) -> None:
         """Authorize the caller and store an inventory. Its reports are generated with the caller's permissions.
 
-        Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations, LevelTooLow).
+        Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations).
         """
         call = acting.call
         if call.principal.kind == "anonymous":
@@ -57,7 +54,6 @@ class Inventories:
         await authorize_configuration(self.authorizer, bucket, configuration, acting)
         await read(self.meta, GetBucket(bucket), call)  # only checks that the bucket exists
         check_configuration(configuration, name, like_minio=self.like_minio)
-        await self.meta.require_level(4, "An inventory")
         await authorize_report_generation(self.authorizer, bucket, configuration, acting)
         starter = build_job_caller_record(self.keyring, acting, is_lasting=True)
         command = SetInventory(
@@ -69,11 +65,8 @@ class Inventories:
 
     async def remove(self, bucket: str, name: str, call: Call) -> None:
         """Remove an inventory if it exists. Its existing reports are kept."""
-        # Commit only if the inventory exists, so that the removal succeeds below feature level 4, which has no
-        # inventories.
-        if any(one.name == name for one in await self.list_all(bucket, call)):
-            command = SetInventory(bucket, name, None)
-            await commit(self.meta, command, call, call.idempotency_key("SetInventory", bucket, name, None))
+        command = SetInventory(bucket, name, None)
+        await commit(self.meta, command, call, call.idempotency_key("SetInventory", bucket, name, None))
 
     async def start_report(self, bucket: str, name: str, call: Call) -> int:
         """Start a report of the bucket's current state, and return the report's revision.

@@ -27,7 +27,7 @@ from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.jobs import JobScope, JobStep, QuotaReservations, Skip
-from metaraft.protocol.model import Version
+from metaraft.protocol.model import Parts, Version
 from metaraft.protocol.queries.jobs import JobPairsFound, ListJobPairs, SourceTargetPair
 from metaraft.protocol.rewrites import target_storage_format
 
@@ -177,7 +177,7 @@ class BatchPlanner:
                 "NeedsCopy", f"the bucket {target.name!r} requires a different encryption; copy the object instead"
             )
         is_single = found.origin is not None and target_storage_format(found.origin, source).scheme.disks == 1
-        if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
+        if is_single and target.scheme.disks > 1 and isinstance(source.body, Parts):
             raise Refused(
                 "NotDurable",
                 f"the object has only one replica, but the bucket {target.name!r} requires redundancy; "
@@ -198,7 +198,7 @@ class BatchPlanner:
         def source_to_check(pair: SourceTargetPair) -> ObjectName | None:
             if pair.source is None or (pair.target is None and scope.kind != "restore"):
                 return None
-            return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
+            return ObjectName(found.source, pair.key) if isinstance(pair.source.body, Parts) else None
 
         was_settled = readability.nodes.has_no_starting_daemons()
         verdicts = await readability.check_which_objects_unreadable(

@@ -32,8 +32,7 @@ job, which blocks such writes."""
 
 
 class Jobs:
-    """Operations on jobs. Every method authorizes its caller, and may raise Refused (AccessDenied, NoSuchBucket,
-    LevelTooLow)."""
+    """Operations on jobs. Every method authorizes its caller, and may raise Refused (AccessDenied, NoSuchBucket)."""
 
     def __init__(
         self,
@@ -57,7 +56,6 @@ class Jobs:
         if acting.call.principal.kind == "anonymous":
             raise access_denied_error(acting.call.principal, "")
         await self._batches.authorize_listing(bucket, prefix, acting)
-        await self._meta.require_level(3, "a job")
         if bucket not in acting.call.admitted and parse_alias(bucket) is not None:
             raise Refused(
                 "InvalidArgument",
@@ -172,7 +170,7 @@ class Jobs:
         source = (await buckets.find(scope.bucket, call)).bucket
         encryption = source.encryption or buckets.default_encryption
         inherited = Compression(plain=True, encrypted=source.compression.encrypted)
-        compression = inherited if source.compression.plain else await buckets.default_compression()
+        compression = inherited if source.compression.plain else buckets.default_compression
         settings = self._access.initial_settings()
         return CreateBucket(
             scope.to_bucket, call.principal.name, source.scheme, source.region, settings, None, encryption, compression
@@ -180,7 +178,6 @@ class Jobs:
 
     async def list(self, bucket: str, acting: CallWithContext, job_id: int | None = None) -> list[BucketJob]:
         """List the jobs of a bucket that the caller has started, or whose keys the caller may list."""
-        await self._meta.require_level(3, "a job")
         found = await read(self._meta, ListJobs(bucket, job_id), acting.call)
         return [
             job
@@ -200,7 +197,6 @@ class Jobs:
 
         Raises Refused (NoSuchJob) if the job does not exist.
         """
-        await self._meta.require_level(3, "a job")
         call = acting.call
         jobs = (await read(self._meta, ListJobs(bucket, job_id), call)).jobs
         if not jobs or not _is_started_by_caller(jobs[0], acting):

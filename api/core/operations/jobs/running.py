@@ -7,5 +7,4 @@ from metaraft.protocol.queries.jobs import ListJobs
 
 async def running_jobs(meta: MetaCalls) -> tuple[BucketJob, ...]:
     """Return all running jobs. Raises Unavailable if the metadata cannot be read."""
-    found = await meta.read_or_default(ListJobs(), None)
-    return () if found is None else found.jobs
+    return (await meta.read(ListJobs())).jobs

@@ -112,12 +112,6 @@ class Rule(_Element, frozen=True, kw_only=True):
         return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)
 
     @property
-    def kept_versions_max(self) -> int:
-        """The largest number of noncurrent versions that an action of this rule skips."""
-        actions = (self.noncurrent_version_expiration, *self.noncurrent_version_transitions)
-        return max((one.newer_noncurrent_versions or 0 for one in actions if one), default=0)
-
-    @property
     def transition_classes(self) -> list[str]:
         """The storage classes that the rule transitions versions to."""
         current = [one.storage_class for one in self.transitions]

@@ -130,7 +130,7 @@ async def scan_next_step(
 async def split_scan_into_key_ranges(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
     """Split the remainder of a scan into up to `SCAN_RANGES_MAX` ranges of similar size, and return their cursors.
 
-    The first range includes the remaining uploads. Needs feature level 6.
+    The first range includes the remaining uploads.
     """
     at, prefixes = msgspec.msgpack.decode(cursor, type=_ScanPosition), rules.version_prefixes
     if not prefixes:

@@ -21,7 +21,6 @@ from api.core.access.identities import (
     encode_stored_policy,
     stored_policy_document,
 )
-from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.acl import ownership_allows_acl
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.decision import decide
@@ -51,7 +50,6 @@ from metaraft.protocol.iam.model import (
     Ownership,
     PublicAccessBlock,
 )
-from metaraft.protocol.queries.buckets import BucketAccessFound
 
 CONFIRM_REMOVAL_HEADER = "x-amz-confirm-remove-self-bucket-access"
 """The header with which a client confirms a policy that would prevent the client from changing the policy again."""
@@ -81,14 +79,7 @@ class BucketAccess:
 
     async def rules(self, bucket: str, call: Call) -> Rules:
         """Return the current access rules of a bucket. Raises Refused (NoSuchBucket)."""
-        return bucket_rules(await self._read_access_settings(bucket, call))
-
-    async def _read_access_settings(self, bucket: str, call: Call) -> BucketAccessFound:
-        """Read a bucket and its access settings. A cluster at feature level 1 has no such settings, and its members may
-        not support the query."""
-        if self.authorizer.enforces_access_rules:
-            return await self.buckets.get_access_settings(bucket, call)
-        return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
+        return bucket_rules(await self.buckets.get_access_settings(bucket, call))
 
     # ---- policy
 
@@ -103,10 +94,10 @@ class BucketAccess:
     async def set_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> None:
-        """Replace a bucket's policy. Raises Refused (LevelTooLow), and the errors of `check_policy`."""
+        """Replace a bucket's policy. Raises the errors of `check_policy`."""
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
         stored = encode_stored_policy(_policy_document_to_store(document, policy).decode(), policy.incarnations)
-        await self._store_setting(bucket, BUCKET_POLICY, stored.encode(), call)
+        await self.buckets.set_setting(bucket, BUCKET_POLICY, stored.encode(), call)
 
     async def check_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
@@ -118,9 +109,7 @@ class BucketAccess:
         """
         # This read refreshes the bucket's cached access rules, because no commit follows that would detect stale rules.
         await self.buckets.find(bucket, call)
-        policy = await self.accounts.bind_policy_to_principal_ids(
-            await parse_new_policy(self.accounts.meta, document, "bucket", bucket), call
-        )
+        policy = await self.accounts.bind_policy_to_principal_ids(parse(document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
             check_policy_allowed(policy, rules)
@@ -136,7 +125,7 @@ class BucketAccess:
 
     async def delete_policy(self, bucket: str, call: Call) -> None:
         """Delete the policy, if there is one."""
-        await self._store_setting(bucket, BUCKET_POLICY, None, call)
+        await self.buckets.set_setting(bucket, BUCKET_POLICY, None, call)
 
     async def get_access_mode(self, bucket: str, call: Call) -> AccessReport:
         """Return the access mode of a bucket (its preset for anonymous access), and any other settings that make the
@@ -145,7 +134,7 @@ class BucketAccess:
 
     async def set_access_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
-        the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
+        the policy gets too large), Unavailable (AccessChanged)."""
         edit = partial(policy_with_access_mode, bucket=bucket, mode=mode)
         return build_access_report((await self._edit_policy(bucket, edit, call, opens=mode != "private"))[0], bucket)
 
@@ -183,7 +172,7 @@ class BucketAccess:
         rules = await self.authorizer.check_bucket_rules(bucket, call, accept)
         stored = _encode_stored_policy(policy)
         if has_changed := stored != _encode_stored_policy(before):
-            await self._store_setting(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+            await self.buckets.set_setting(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
         return replace(rules, policy=policy), has_changed
 
     # ---- ACL, ownership, public access block
@@ -191,20 +180,20 @@ class BucketAccess:
     async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
         """Replace the ACL of the bucket. Under BucketOwnerEnforced an ACL has no effect, and is not stored.
 
-        Raises Refused (LevelTooLow), and the errors of `check_acl_allowed`.
+        Raises the errors of `check_acl_allowed`.
         """
         rules = await self.authorizer.check_bucket_rules(bucket, call, partial(check_acl_allowed, acl=acl))
         if rules.ownership != "BucketOwnerEnforced":
-            await self._store_setting(bucket, BUCKET_ACL, encode_setting(acl), call)
+            await self.buckets.set_setting(bucket, BUCKET_ACL, encode_setting(acl), call)
 
     async def ownership(self, bucket: str, call: Call) -> Ownership | None:
         """Return the object ownership setting of a bucket, or None if the setting was removed."""
-        settings = (await self._read_access_settings(bucket, call)).settings
+        settings = (await self.buckets.get_access_settings(bucket, call)).settings
         return None if settings.get(BUCKET_OWNERSHIP) == REMOVED_SETTING else decode_ownership(settings)
 
     async def set_ownership(self, bucket: str, ownership: Ownership | None, call: Call) -> None:
         """Change who owns new objects, or remove the setting. Raises Refused (InvalidBucketAclWithObjectOwnership if
-        the bucket's ACL would lose its effect; LevelTooLow)."""
+        the bucket's ACL would lose its effect)."""
 
         def accept(rules: Rules) -> None:
             if ownership == "BucketOwnerEnforced" != rules.ownership and not ownership_allows_acl(
@@ -214,13 +203,13 @@ class BucketAccess:
                 raise Refused("InvalidBucketAclWithObjectOwnership", message)
 
         await self.authorizer.check_bucket_rules(bucket, call, accept)
-        await self._store_setting(
+        await self.buckets.set_setting(
             bucket, BUCKET_OWNERSHIP, REMOVED_SETTING if ownership is None else encode_setting(ownership), call
         )
 
     async def get_public_access_block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
         """Return the public access block of a bucket, or None if it was removed."""
-        settings = (await self._read_access_settings(bucket, call)).settings
+        settings = (await self.buckets.get_access_settings(bucket, call)).settings
         return (
             None
             if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED_SETTING
@@ -228,22 +217,9 @@ class BucketAccess:
         )
 
     async def set_public_access_block(self, bucket: str, block: PublicAccessBlock | None, call: Call) -> None:
-        """Replace or remove the public access block. Raises Refused (LevelTooLow)."""
+        """Replace or remove the public access block."""
         value = REMOVED_SETTING if block is None else encode_setting(block)
-        await self._store_setting(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
-
-    async def _store_setting(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Store or remove one access setting of a bucket.
-
-        Storing is refused at feature level 1, where members would keep the setting but not enforce it.
-        """
-        if value is not None and not self.authorizer.enforces_access_rules:
-            message = (
-                "policies, ACLs and other access rules need feature level 2; raise the level with `trilith level "
-                "--raise`"
-            )
-            raise Refused("LevelTooLow", message)
-        await self.buckets.set_setting(bucket, setting, value, call)
+        await self.buckets.set_setting(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
 
 
 def settings_that_enable_acls(ownership: Ownership | None = None) -> dict[str, bytes]:

@@ -136,7 +136,7 @@ def _verification_state(one: Verification) -> VerificationState:
 async def read_replication_progress(meta: MetaCalls) -> LinksFound:
     """Return the replication progress of every bucket to each of its targets. Raises Unavailable if the metadata cannot
     be read."""
-    return await meta.read_or_default(ListLinks(), LinksFound(()))
+    return await meta.read(ListLinks())
 
 
 def replication_status(bucket: Bucket, version: Version) -> str | None:

@@ -33,8 +33,7 @@ class Setting[T]:
     ) -> None:
         """Replace the value with the result of `modify`, and retry if a concurrent request modifies the setting.
 
-        `change` identifies the request across its retries. Raises Refused (LevelTooLow), and the errors of `get` and
-        `put`.
+        `change` identifies the request across its retries. Raises the errors of `get` and `put`.
         """
         while True:  # the call's deadline ends this loop
             before = (await buckets.get_setting(bucket, self._name, call)).value

@@ -18,8 +18,8 @@ from api.core.access.external import (
     iam_name_for_external_identity,
     is_external_iam_name,
 )
-from api.core.access.new_policies import parse_new_policy
 from api.core.access.permissions import DISABLING_POLICY
+from api.core.access.policies.document import parse
 from api.core.access.policies.minio import (
     ADMINISTRATOR_POLICY_ARN,
     ROOT_KEYS_PATH,
@@ -103,7 +103,7 @@ async def add_service_account(admin: AdminRequest, external: ExternalUser | None
         active=new.status not in ("off", "disabled"),
         expires_ms=expires_ms,
         description=_join_name_and_description(new.name, new.description),
-        policy=await _translate_key_policy(admin, new.policy, if_no_statements=DISABLING_POLICY) or "",
+        policy=_translate_key_policy(new.policy, if_no_statements=DISABLING_POLICY) or "",
     )
     if parent == admin.root_key:
         if (new.target_user or admin.call.principal.kind != "root") and await admin.find_entity("user", parent):
@@ -137,7 +137,7 @@ async def _update_service_account(admin: AdminRequest) -> None:
         given.new_status in ("on", "enabled") if given.new_status else None,
         expires_ms,
         _join_name_and_description(given.new_name or name, given.new_description or description),
-        await _translate_key_policy(admin, given.new_policy),
+        _translate_key_policy(given.new_policy),
         encrypt_secret_if_changed(admin, key, given.new_secret_key) if given.new_secret_key else None,
     )
     await change_key(admin.iam_request(action), admin.entity("user", key.user), change)
@@ -295,9 +295,7 @@ def _set_duration_condition_key(admin: AdminRequest, expires_ms: int) -> None:
     admin.facts = {**admin.facts, "svc:durationseconds": str(seconds)}
 
 
-async def _translate_key_policy(
-    admin: AdminRequest, document: dict[str, Any] | None, if_no_statements: str | None = None
-) -> str | None:
+def _translate_key_policy(document: dict[str, Any] | None, if_no_statements: str | None = None) -> str | None:
     """Translate a service account's MinIO policy into the text to store. Returns None if there is no document.
 
     An empty document gives the key all permissions of its user. `if_no_statements` is the result for a document with a
@@ -310,9 +308,7 @@ async def _translate_key_policy(
         return ""
     if {name for name, value in document.items() if value} == {"Version"}:
         return if_no_statements
-    return (
-        await parse_new_policy(admin.parts.iam.meta, validate_minio_policy(msgspec.json.encode(document)), "identity")
-    ).text
+    return parse(validate_minio_policy(msgspec.json.encode(document)), "identity").text
 
 
 ROUTES: Routes = {

@@ -13,7 +13,6 @@ import msgspec
 import trio
 
 from api.core.access.external import (
-    EXTERNAL_USERS_LEVEL,
     LDAP_PATH,
     LdapUser,
     external_name_from_iam_path,
@@ -81,7 +80,6 @@ async def _ensure_placeholder_entity(admin: AdminRequest, kind: EntityKind, give
     # Only administrators may find out whether a DN exists in the LDAP directory.
     if await admin.find_entity(kind, iam_name_for_external_identity(given)) is None:
         await admin.authorize_on_all_entities(f"Create{word}")
-    await admin.parts.iam.meta.require_level(EXTERNAL_USERS_LEVEL, "Attaching a policy to an LDAP DN")
     dn = (
         (await _find_ldap_user(admin, given)).dn
         if kind == "user"

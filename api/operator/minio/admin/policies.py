@@ -7,7 +7,7 @@ from functools import partial
 
 import msgspec
 
-from api.core.access.new_policies import parse_new_policy
+from api.core.access.policies.document import parse
 from api.core.access.policies.minio import strip_dialect_element, validate_minio_policy
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.protocols.iam.entities.aws_policies import DOCUMENTS, MINIO_POLICIES, find_built_in_policy
@@ -68,7 +68,7 @@ async def set_policy_attached(admin: AdminRequest, holder: Entity, policy: Manag
 async def _put_policy(admin: AdminRequest) -> None:
     name, document = (
         admin.required_parameter("name"),
-        (await parse_new_policy(admin.parts.iam.meta, validate_minio_policy(admin.body), "identity")).text,
+        parse(validate_minio_policy(admin.body), "identity").text,
     )
     if name in DOCUMENTS and name not in MINIO_POLICIES:
         raise _built_in_policy_error(name)

@@ -15,7 +15,7 @@ import trio
 from api.core.access.call import Call
 from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
 from api.core.access.principal import Context, common_condition_keys
-from api.core.operations.bucket_pages import read_buckets, usage_by_bucket_name
+from api.core.operations.bucket_pages import usage_by_bucket_name
 from api.core.operations.quotas import all_quotas
 from api.operator.metrics import host
 from api.operator.metrics.siblings import ReadMetrics
@@ -123,6 +123,6 @@ class ScrapeHandler:
 
     async def _read_bucket_usage(self, reading: MetricsSnapshot, deadline: float) -> None:
         calls = MetaCalls(self._parts.iam.meta, until=deadline)
-        buckets = usage_by_bucket_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
+        buckets = usage_by_bucket_name(await calls.read(ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
         reading.quotas = {one.name: one.limit.bytes for one in await all_quotas(calls) if one.kind == "bucket"}
         reading.buckets = buckets

@@ -13,7 +13,6 @@ from dataclasses import replace
 import msgspec
 
 from api.core.access.external import (
-    EXTERNAL_USERS_LEVEL,
     ExternalUser,
     encode_external_user,
     iam_path_for_external_identity,
@@ -137,9 +136,6 @@ async def add_key(
     if owner.name == request.call.principal.user_name:
         external = external or request.call.principal.external
     if external is not None:
-        await request.services.meta.require_level(
-            EXTERNAL_USERS_LEVEL, "An access key for an LDAP or OpenID Connect user"
-        )
         user = User(
             owner.name,
             new_entity_id("user"),

@@ -12,8 +12,7 @@ from metaraft.protocol.iam.model import (
     EntityKind,
 )
 from metaraft.protocol.iam.queries import ListEntities
-from metaraft.protocol.level_limits import limits_at_level
-from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.level_limits import RAISED_LIMITS
 
 _QUOTAS = {
     "AssumeRolePolicySizeQuota": TRUST_POLICY_CHARACTERS_MAX,
@@ -31,7 +30,7 @@ async def get_account_summary(request: IamRequest) -> str:
     await request.authorize_arn()
     kinds: dict[str, EntityKind] = {"Users": "user", "Groups": "group", "Roles": "role", "Policies": "policy"}
     counts = {name: await _count_entities(request, kind) for name, kind in kinds.items()}
-    limits = limits_at_level((await request.read(GetSpace())).space.level)
+    limits = RAISED_LIMITS
     quotas = {f"AttachedPoliciesPer{kind}Quota": limits.attached_policies for kind in ("Group", "Role", "User")}
     quotas |= {"GroupsPerUserQuota": limits.user_groups, "GroupsQuota": limits.groups, "PoliciesQuota": limits.policies}
     entries = sorted({**counts, **quotas, **_QUOTAS}.items())

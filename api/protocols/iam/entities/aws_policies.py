@@ -10,7 +10,6 @@ import json
 from blake3 import blake3
 
 from api.core.access.identities import compile_stored_policy
-from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.document import Policy
 from api.protocols.iam.protocol.arns import parse_policy_arn
 from api.protocols.iam.protocol.own_keys import OWN_USER_ARNS
@@ -156,7 +155,7 @@ def require_modifiable_policy(request: IamRequest) -> Entity:
 async def store_built_in_policy(request: IamRequest, policy: Entity) -> None:
     """Store a built-in policy in the metadata unless it is already stored. Does nothing for other policies.
 
-    Raises Refused (NoSuchEntity, LevelTooLow).
+    Raises Refused (NoSuchEntity).
     """
     found = find_built_in_policy(policy.name) if policy.account == AWS_ACCOUNT else None
     if found is None:
@@ -166,6 +165,5 @@ async def store_built_in_policy(request: IamRequest, policy: Entity) -> None:
     except Refused as error:
         if error.code != "NoSuchEntity":
             raise
-        await parse_new_policy(request.services.meta, DOCUMENTS[policy.name][1], "identity")
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreatePolicy(found, DOCUMENTS[policy.name][1]))

@@ -34,7 +34,7 @@ async def put_inline_policy(kind: EntityKind, request: IamRequest) -> None:
         request.entity_parameter(kind),
         check_entity_name("PolicyName", request.required_parameter("PolicyName"), "policy"),
     )
-    policy = await request.policy_parameter("PolicyDocument")
+    policy = request.policy_parameter("PolicyDocument")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         # Storing a policy that denies everything cannot grant a permission, whichever policy it replaces.

@@ -42,7 +42,7 @@ async def create_policy(request: IamRequest) -> str:
     name = check_entity_name("PolicyName", request.required_parameter("PolicyName"), "policy")
     path, document = (
         check_entity_path(request.parameters.get("Path", "/")),
-        await request.policy_parameter("PolicyDocument"),
+        request.policy_parameter("PolicyDocument"),
     )
     # The new policy may later be attached instead of the built-in policy of the same name.
     given = [document] if overrides_built_in_policy(name) else []
@@ -144,7 +144,7 @@ async def list_entities_for_policy(request: IamRequest) -> str:
 
 async def create_policy_version(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicyVersion."""
-    policy, document = require_modifiable_policy(request), await request.policy_parameter("PolicyDocument")
+    policy, document = require_modifiable_policy(request), request.policy_parameter("PolicyDocument")
     default = request.bool_parameter("SetAsDefault")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:

@@ -21,7 +21,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity
 async def create_role(request: IamRequest) -> str:
     """Handle the IAM action CreateRole."""
     entity, path = request.entity_parameter("role"), check_entity_path(request.parameters.get("Path", "/"))
-    policy = await request.policy_parameter("AssumeRolePolicyDocument", "trust")
+    policy = request.policy_parameter("AssumeRolePolicyDocument", "trust")
     role = Role(
         new_entity_id("role"),
         request.account,
@@ -87,7 +87,7 @@ async def update_role(request: IamRequest) -> str:
 async def update_trust_policy(request: IamRequest) -> None:
     """Handle the IAM action UpdateAssumeRolePolicy. It counts as granting the role's permissions to the trusted
     principals."""
-    entity, policy = request.entity_parameter("role"), await request.policy_parameter("PolicyDocument", "trust")
+    entity, policy = request.entity_parameter("role"), request.policy_parameter("PolicyDocument", "trust")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         return await request.services.authorizer.read_entity_policies(entity, request.call)

@@ -89,12 +89,10 @@ class LdapUsers:
     async def call_directory_in_thread[T](self, function: Callable[[Directory], T]) -> T:
         """Call a blocking function with the directory in a thread, and return its result.
 
-        Raises Refused: AccessDenied if LDAP is not configured, and LevelTooLow. Raises Unavailable if the directory
-        fails or times out.
+        Raises Refused (AccessDenied) if LDAP is not configured, and Unavailable if the directory fails or times out.
         """
         if not self.is_configured:
             raise Refused("AccessDenied", "this cluster has no LDAP directory: ldap.urls is not set")
-        await self._meta.require_level(4, "Sign-in by LDAP")
         try:
             with trio.fail_after(_SIGN_IN_TIMEOUT_S):
                 return await trio.to_thread.run_sync(

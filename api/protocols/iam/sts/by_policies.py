@@ -3,7 +3,6 @@ directly."""
 
 import trio
 
-from api.core.access.external import EXTERNAL_USERS_LEVEL
 from api.core.access.policies.condition_keys import Claim
 from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.external.web import sign_in
@@ -30,7 +29,6 @@ async def assume_without_role(request: IamRequest, issuers: WebIdentityVerifier,
     By default, the credentials expire together with the token.
     """
     services, began = request.services, trio.current_time()
-    await services.meta.require_level(EXTERNAL_USERS_LEVEL, "Assigning policies to OpenID Connect users")
     config, identity = await _verify_token(request, issuers)
     claims = identity.claims + await _fetch_user_info_claims(request, config, identity)
     request.call.extend_deadline(began)

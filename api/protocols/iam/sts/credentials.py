@@ -56,7 +56,7 @@ async def get_federation_token(request: IamRequest) -> str:
     _require_long_term_credentials(request)
     number = request.caller.account_id
     arn = f"arn:aws:sts::{number}:federated-user/{name}"
-    attributes = await requested_session_attributes(request)
+    attributes = requested_session_attributes(request)
     await request.authorize_arn(arn, attributes.facts)
     if attributes.tags:
         await request.authorize_arn(arn, attributes.facts, "TagSession")
@@ -78,18 +78,13 @@ def check_session_name(field: str, name: str) -> str:
     return name
 
 
-async def requested_session_attributes(request: IamRequest) -> SessionAttributes:
+def requested_session_attributes(request: IamRequest) -> SessionAttributes:
     """Return the session tags and the source identity in the request's parameters.
 
-    Raises Refused: ValidationError or PackedPolicyTooLarge if they are invalid or too large, and LevelTooLow.
+    Raises Refused (ValidationError, PackedPolicyTooLarge) if they are invalid or too large.
     """
     tags, transitive = tuple(request.tags().items()), tuple(request.list_parameter("TransitiveTagKeys"))
-    attributes = SessionAttributes(tags, transitive, request.parameters.get("SourceIdentity", ""))
-    # API processes of older releases would ignore session tags and the source identity, and so miss a Deny that tests
-    # them.
-    if attributes.required_actions:
-        await request.services.meta.require_level(3, "A session with tags or a source identity")
-    return attributes
+    return SessionAttributes(tags, transitive, request.parameters.get("SourceIdentity", ""))
 
 
 def authorize_session_as_caller(request: IamRequest, *actions: str) -> None:

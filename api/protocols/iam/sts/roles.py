@@ -78,7 +78,7 @@ class RoleHandlers:
         async def caller() -> Caller:
             return (await request.services.authorizer.current_principal(request.call)).caller
 
-        attributes = (await requested_session_attributes(request)).inherit_from_session(request.call.principal.session)
+        attributes = requested_session_attributes(request).inherit_from_session(request.call.principal.session)
         role = await self._authorize_assume_role(request, caller, {**facts, "sts:rolesessionname": name}, attributes)
         return await _create_role_session(request, role, name, attributes)
 

@@ -2,7 +2,7 @@
 
 import json
 
-from api.core.access.new_policies import parse_new_policy
+from api.core.access.policies.document import parse
 from api.protocols.iam.entities.aws_policies import read_compiled_policy
 from api.protocols.iam.protocol.arns import parse_policy_arn, validation_error
 from api.protocols.iam.protocol.request import IamRequest
@@ -22,12 +22,12 @@ async def merge_session_policies(request: IamRequest, account: str) -> tuple[str
     """Merge the request's session policies into one document, and return it as a tuple that is empty if there are none.
 
     Managed policies are looked up in `account`. Raises Refused (MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity,
-    ValidationError, LevelTooLow).
+    ValidationError).
     """
     arns = request.list_parameter("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
         raise validation_error(f"PolicyArns has {len(arns)} policies; the maximum is {SESSION_POLICIES_MAX}")
-    policies = [await request.policy_parameter("Policy")] if "Policy" in request.parameters else []
+    policies = [request.policy_parameter("Policy")] if "Policy" in request.parameters else []
     policies += [await read_compiled_policy(request, parse_policy_arn(arn, account)) for arn in arns]
     if not policies:
         return ()
@@ -44,9 +44,7 @@ async def merge_session_policies(request: IamRequest, account: str) -> tuple[str
             "PackedPolicyTooLarge",
             f"the policies of the session have {len(text)} characters; the maximum is {SESSION_CHARACTERS_MAX}",
         )
-    # Check that the cluster's feature level supports the merged policy: a built-in policy may use features that API
-    # processes of older releases lack.
-    await parse_new_policy(request.services.meta, text, "identity")
+    parse(text, "identity")  # only checks that the merged policy is valid
     return (text,)
 
 

@@ -60,7 +60,7 @@ async def issue_session_with_own_permissions(request: IamRequest) -> str:
     it."""
     duration_s = request.int_parameter("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, DURATION_S_MAX)
     authorize_session_as_caller(request, "sts:AssumeRole", "sts:GetSessionToken")
-    if (await requested_session_attributes(request)).required_actions:  # a session tag would override the user's tag
+    if requested_session_attributes(request).required_actions:  # a session tag would override the user's tag
         raise validation_error("the parameters Tags and SourceIdentity require a role; set RoleArn")
     policies = await session_policies_without_role(request, request.account, like_minio=True)
     # A root user has some permissions that do not come from a policy. So a root session with a session policy is issued

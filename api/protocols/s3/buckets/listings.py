@@ -39,7 +39,7 @@ from api.runtime.http.version_ids import parse_version, version_id_of
 from cluster.errors import Refused
 from metaraft.protocol.model import Version, VersionSelector
 from metaraft.protocol.new_ids import new_version_id
-from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_from_version_id
+from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
@@ -141,12 +141,13 @@ class ListingHandlers:
             found, unreadable = await self.listing.find_unreadable_versions(request.bucket, found, call)
         found = _drop_trailing_null_version(found)
         added = await self._build_metadata_elements(request, found.versions) if wanted else ()
-        after = await self._next_version_marker(found, call)
+        after = self._next_version_marker(found)
         return xml_response(
             listing_xml.write_versions(request, parameters, key_marker, version_marker, found, after, unreadable, added)
         )
 
-    async def _next_version_marker(self, found: VersionsFound, call: Call) -> str:
+    @staticmethod
+    def _next_version_marker(found: VersionsFound) -> str:
         """Return the NextVersionIdMarker of a page: the id of its last version, or that version's revision as `@HEX`.
 
         The revision is used if the id does not encode it, as with an id that an import preserved. The client may delete
@@ -154,12 +155,10 @@ class ListingHandlers:
         """
         if found.next_after is None or (revision := found.next_after[1]) is None:
             return ""
-        if found.versions and (last := found.versions[-1]).revision == revision:
-            if last.stored_id in ("", new_version_id(found.bucket, revision)):
-                return version_id_of(last)
-        # The page does not include the version at which it ends, which can happen in a listing of a snapshot alias.
-        elif await self.buckets.feature_level(call) < ORIGINALS_LEVEL:
-            return f"{revision:016x}"
+        # The page may lack the version at which it ends, which can happen in a listing of a snapshot alias.
+        last = found.versions[-1] if found.versions else None
+        if last and last.revision == revision and last.stored_id in ("", new_version_id(found.bucket, revision)):
+            return version_id_of(last)
         return f"@{revision:016x}"
 
     async def _build_metadata_elements(

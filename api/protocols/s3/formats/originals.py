@@ -5,7 +5,7 @@ import re
 from urllib.parse import quote, unquote_plus
 
 from api.protocols.s3.protocol.errors import invalid_argument
-from metaraft.protocol.originals import ORIGINALS_LEVEL, OriginalAttributes
+from metaraft.protocol.originals import OriginalAttributes
 
 ORIGINAL = "x-trilith-original"
 """The request header with the original version id, date and ETag (`OriginalAttributes`) for the new version, encoded
@@ -21,8 +21,7 @@ BATCH = "x-trilith-batch"
 KEEPS_ORIGINALS = "x-trilith-keeps-originals"
 """The HeadBucket header that queries whether the caller may send `ORIGINAL` and `QUIET`.
 
-The response has the same header with `yes`, `level` (the feature level is too low) or `right` (a permission is
-missing).
+The response has the same header with `yes`, or with `right` if a permission is missing.
 """
 
 REVISION = "x-trilith-revision"
@@ -35,7 +34,6 @@ request, the header means that `versionId` is a revision in 16 hex digits.
 
 _UNSUPPORTED_REASONS = {
     "yes": "",
-    "level": f"the cluster is below feature level {ORIGINALS_LEVEL}; raise the level with `trilith level --raise`",
     "right": "the access key lacks the `import` permission (trilith:ImportVersions) on the bucket",
 }
 
@@ -66,6 +64,4 @@ def parse_original_attributes(text: str) -> OriginalAttributes:
 def why_version_ids_cannot_be_kept(answer: str | None) -> str:
     """Return why a cluster cannot preserve version ids, dates and ETags, given its `KEEPS_ORIGINALS` response header.
     Return '' if it can."""
-    return _UNSUPPORTED_REASONS.get(
-        answer or "", f"the cluster runs a release that does not support feature level {ORIGINALS_LEVEL}"
-    )
+    return _UNSUPPORTED_REASONS.get(answer or "", "the store does not offer to keep them")

@@ -3,7 +3,6 @@ own outcome.
 
 Rules:
 * Entries are committed in batches of `DELETIONS_MAX`. An entry that the batch command skips is committed separately.
-  Below feature level 3, every entry is committed separately.
 * Deletes of one key take effect in the order of the request. A repeated entry is deleted once.
 * Only a refusal is reported as the outcome of an entry. Any other error fails the entire request, because SDKs do not
   retry errors inside a 200 response. The retry gets the original outcomes of the entries that were already processed.
@@ -138,8 +137,7 @@ class BulkDeleter:
         return records
 
     async def _delete_in_one_command(self, batch: Sequence[DeleteEntry]) -> bool:
-        """Commit the authorized entries in one command. Returns False if the feature level is too low or the command is
-        too large."""
+        """Commit the authorized entries in one command. Returns False if the command is too large."""
         bucket, outcomes = self._request.bucket, None
         while outcomes is None:
             auth_state = AuthorizationState[Call]()
@@ -156,7 +154,7 @@ class BulkDeleter:
                     bucket, deletions, self._call_with_new_deadline(auth_state), batch
                 )
             except Refused as error:
-                if error.code not in ("LevelTooLow", "CommandTooLarge"):
+                if error.code != "CommandTooLarge":
                     raise
                 return False
         for number, outcome in outcomes.items():

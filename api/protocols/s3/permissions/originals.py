@@ -18,11 +18,11 @@ from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
 from api.runtime.http.version_ids import version_id_of
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import VersionSelector
-from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_from_version_id
+from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import GetObject
 
 _VERSION_CREATING_OPERATIONS = ("PutObject", "CreateMultipartUpload", "CompleteMultipartUpload", "DeleteObject")
@@ -43,7 +43,7 @@ class ImportHeaderAuthorizer:
     async def authorize_and_record_headers(self, request: S3Request) -> None:
         """Authorize the `ORIGINAL` and `QUIET` headers, and record their values in the request's `Call`.
 
-        Raises Refused: InvalidArgument for an invalid use, AccessDenied, LevelTooLow.
+        Raises Refused: InvalidArgument for an invalid use, AccessDenied.
         """
         headers, call, operation = request.headers, request.call, request.operation.name
         if (text := headers.get(ORIGINAL)) is not None:
@@ -57,18 +57,13 @@ class ImportHeaderAuthorizer:
         call.is_quiet = operation in _OBJECT_CHANGING_OPERATIONS and parse_boolean_header(headers, QUIET)
         if used := [ORIGINAL] * (text is not None) + [QUIET] * call.is_quiet:
             require_signed_headers(request, *used)
-            await self.meta.require_level(ORIGINALS_LEVEL, f"The header {used[0]}")
             await self.authorizer.require(IMPORT_VERSIONS, request.bucket, "", call, request.context)
 
     async def version_import_support(self, request: S3Request) -> str:
         """Return the value of the `KEEPS_ORIGINALS` response header, which states whether the caller may import
         versions into the bucket."""
-        with suppress_refused("LevelTooLow"):
-            await self.meta.require_level(ORIGINALS_LEVEL, "This")
-            name = ObjectName(request.bucket, "")
-            is_allowed = await self.authorizer.allows(IMPORT_VERSIONS, name, request.call, request.context)
-            return "yes" if is_allowed else "right"
-        return "level"
+        name = ObjectName(request.bucket, "")
+        return "yes" if await self.authorizer.allows(IMPORT_VERSIONS, name, request.call, request.context) else "right"
 
     async def version_id_for_revision(self, bucket: str, key: str, revision: str, call: Call) -> str:
         """Return the version id of the object version with this revision. The request is then authorized for that id.

@@ -29,7 +29,6 @@ from metaraft.protocol.iam.queries import GetIdentity
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 
 ROOT_KEY = Credentials("ROOTKEY", "s:e cret")
@@ -43,8 +42,8 @@ HERE = Context("127.0.0.1")
 class Door:
     """A keyring over metadata in memory, with the user `ann`, and what stands on it."""
 
-    def __init__(self, level: int = LEVEL) -> None:
-        self.meta = FakeMetadata(level=level)
+    def __init__(self) -> None:
+        self.meta = FakeMetadata()
         began = trio.current_time()
         self.keyring = Keyring(self.meta, SEALER, ROOT_KEY, trio.current_time, lambda: trio.current_time() - began)
         self.authenticator = Authenticator(self.keyring)
@@ -181,16 +180,6 @@ async def test_roots_key_costs_no_query_and_a_users_one(autojump_clock: trio.tes
         assert (who(known.principal), known.secret) == (who(ANN), SECRET)
         await trio.sleep(CACHE_S)
     assert door.meta.queries == [GetIdentity("ANNKEY")]
-
-
-async def test_at_level_1_a_removed_key_works_for_a_while_at_most(autojump_clock: trio.testing.MockClock) -> None:
-    door = Door(level=1)
-    assert await door.find("ANNKEY") is not None
-    door.meta.state.do(RemoveAccessKey("ANNKEY"))
-    await trio.sleep(CACHE_S - 1)
-    assert await door.find("ANNKEY") is not None
-    await trio.sleep(1)
-    assert await door.find("ANNKEY") is None
 
 
 async def test_an_inactive_or_expired_key_is_unknown(autojump_clock: trio.testing.MockClock) -> None:

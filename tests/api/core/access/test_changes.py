@@ -21,7 +21,7 @@ from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
-from metaraft.protocol.commands.steward import RaiseLevel, Touch
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.iam import commands as iam
 from metaraft.protocol.iam.changes import ACCESS_CHANGES_MAX
 from metaraft.protocol.iam.model import BUCKET_POLICY, AccessKey, Group, Role, User
@@ -80,9 +80,9 @@ class Process:
         return call
 
 
-def prepared(level: int = 3) -> LaggingMetadata:
+def prepared() -> LaggingMetadata:
     """The users ben and carl and the role web, who may do everything in two buckets."""
-    meta = LaggingMetadata(level=level)
+    meta = LaggingMetadata()
     commands = [iam.AddUser(User("ann", ACCOUNT, "", ""), key_of("ann")), *(policy(name, ALLOW) for name in POLICIES)]
     commands += [iam.CreateGroup(Group(f"G-{name}", ACCOUNT, name)) for name in GROUPS]
     commands += [iam.CreateRole(Role("R-web", ACCOUNT, "web", "trust"))]
@@ -252,10 +252,9 @@ async def test_unrelated_changes_cost_no_second_commit_and_empty_no_cache() -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("later", [0, ACCESS_CHANGES_MAX])
-async def test_a_revoked_right_counts_at_once_however_many_changes_follow(level: int, later: int) -> None:
-    meta = prepared(level)
+async def test_a_revoked_right_counts_at_once_however_many_changes_follow(later: int) -> None:
+    meta = prepared()
     process = Process(meta)
     writing, reading = await process.get(user("ben"), "photos"), await process.get(user("ben"), "photos")
     meta.state.do(iam.SetInlinePolicy(entity("user", "ben"), "own", None))
@@ -265,15 +264,6 @@ async def test_a_revoked_right_counts_at_once_however_many_changes_follow(level:
         await commit(meta, Touch(), writing)
     with pytest.raises(Refused, match="may not"):
         await read(meta, GetSpace(), reading)
-
-
-async def test_at_level_2_each_change_voids_all_decisions_and_so_does_raising_the_level() -> None:
-    meta = prepared(level=2)
-    process = Process(meta)
-    for change, voids in zip((UNRELATED[0], RaiseLevel(3), UNRELATED[3]), (True, True, False), strict=True):
-        call = await process.get(user("ben"), "photos")
-        meta.state.do(change)
-        assert (await maybe_commit(meta, Touch(), call, None) is None) is voids
 
 
 async def test_a_commit_that_names_no_subjects_is_voided_by_each_change() -> None:

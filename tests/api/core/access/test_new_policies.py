@@ -1,4 +1,4 @@
-"""Policies of users are stored as IAM stores them, as soon as every API process can read them."""
+"""Policies of users are stored as IAM stores them."""
 
 import json
 
@@ -25,20 +25,10 @@ async def test_unknown_actions_are_stored_and_grant_nothing() -> None:
     assert (await iam("ListRoles", ann)).code == "AccessDenied"
 
 
-async def test_at_level_2_only_what_older_processes_can_read_is_accepted() -> None:
-    iam = LocalIam(level=2)
-    await iam.user("ann", document("s3:GetObject", "kms:Decrypt"))
-    for action, given in CALLS.items():
-        answer = await iam(action, **given)
-        assert (answer.status, b"trilith level --raise" in answer.body) == (501, True), action
-    assert (await iam("CreatePolicy", PolicyName="p", PolicyDocument=document("x"))).code == "MalformedPolicyDocument"
-
-
-async def test_a_bucket_policy_names_an_issuer_with_a_port_from_level_3_on() -> None:
+async def test_a_bucket_policy_can_name_an_issuer_with_a_port() -> None:
     policy = document("s3:GetObject", resource="arn:aws:s3:::default/*", effect="Deny", Principal="*", Condition=CLAIM)
-    for level, status in ((2, 501), (3, 204)):
-        async with running_cluster(level=level) as cluster:
-            assert (await cluster.call("PUT", "/buckets/default/policy", policy.encode())).status == status
+    async with running_cluster() as cluster:
+        assert (await cluster.call("PUT", "/buckets/default/policy", policy.encode())).status == 204
 
 
 async def test_the_check_of_a_policy_has_the_warnings() -> None:

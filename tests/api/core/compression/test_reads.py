@@ -9,8 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
-from api.edge.upstream import hosts
-from api.protocols.origin.protocol import PREFIX
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES, KIB, MIB
@@ -103,7 +101,7 @@ async def test_a_download_that_pauses_continues_at_its_byte_and_past_damaged_rep
         await all_returned(o.disks)
 
 
-async def test_an_edge_caches_the_frames_only_if_it_declares_that_it_reads_them(tmp_path, monkeypatch):
+async def test_an_edge_caches_the_frames(tmp_path):
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await Compressing(cluster).set(compress=True)
         await cluster.put("/objects/k", LOGS)
@@ -112,9 +110,6 @@ async def test_an_edge_caches_the_frames_only_if_it_declares_that_it_reads_them(
             assert (answer.body, answer.headers["cache-status"]) == (LOGS, f"near; {status}")
         assert (edge.counters.miss_bytes, edge.counters.hit_bytes) == (len(LOGS), len(LOGS))
         assert edge.counters.fetched_bytes < len(LOGS) // 5
-        monkeypatch.setattr(hosts, "FRAMES", f"{PREFIX}-other")
-        answer = await edge.get("/objects/k", x_trilith_edge_frames="zstd")
-        assert (answer.body, answer.headers["cache-status"]) == (LOGS, "near; fwd=bypass")
 
 
 @pytest.mark.exhaustive

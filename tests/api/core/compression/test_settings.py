@@ -65,21 +65,16 @@ async def test_the_plan_of_a_new_bucket_refuses_the_names_and_schemes_that_the_c
                 assert (done.exit_code, error in done.stderr) == (bool(error), True), done.output
 
 
-@pytest.mark.parametrize("level", [3, 4])
-async def test_new_buckets_compress_by_a_default_that_waits_for_its_level(level, monkeypatch):
+async def test_new_buckets_compress_by_the_configured_default(monkeypatch):
     make = whole_cluster.make_config
     monkeypatch.setattr(
         whole_cluster, "make_config", lambda *given, **named: replace(make(*given, **named), compress=True)
     )
-    async with running_cluster(level=level) as cluster:
+    async with running_cluster() as cluster:
         assert "compress" not in dump(replace(cluster.config, compress=False))
         await Compressing(cluster).root("PUT", "/logs")
         await cluster.put("/buckets/logs/objects/k", LOGS[:9000])
-        assert ("compressed_bytes" in (await cluster.get("/buckets/logs")).json) == (level == 4)
-        answer = await cluster.call("PUT", "/buckets/logs/compression", b'{"compress": true}')
-        assert answer.status == (200 if level == 4 else 501)
-        status = await Compressing(cluster).operator("GET", "/status")
-        assert (b"below feature level 4 are not compressed" in status.body) == (level == 3)
+        assert "compressed_bytes" in (await cluster.get("/buckets/logs")).json
 
 
 async def test_encrypted_and_preserved_objects_need_additional_permissions():

@@ -3,15 +3,13 @@
 import trio
 
 from api.core.data.chunk_rows import find_chunks_by_id
-from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.queries.chunks import FindChunks
 from metaraft.query import chunks
 from tests.api.steward.local_stripes import coded
 from tests.polling import TIMEOUT_S
 
 
-async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_earlier_release(tmp_path, monkeypatch):
+async def test_ids_name_their_chunks_over_several_pages(tmp_path, monkeypatch):
     async with coded(tmp_path) as c:
         first, second = await c.put("a"), await c.put("b")
         await c.o.put("small", bytes(10_000))
@@ -24,11 +22,5 @@ async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_
                 for chunk in await find_chunks_by_id(MetaCalls(c.o.meta, until=trio.current_time() + TIMEOUT_S), ids)
             ]
 
-        async def refuse(query):
-            if isinstance(query, FindChunks):
-                raise Refused("BadQuery", "the query is unknown")
-
         monkeypatch.setattr(chunks, "CHUNKS_PER_PAGE_MAX", 2)
         assert await found() == [first.chunk_id, second.chunk_id, small]
-        c.o.meta.before = refuse
-        assert await found() == [small]

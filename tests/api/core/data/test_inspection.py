@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from api.core.data import inspection, read_notices
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 from metaraft.protocol.model import ErasureCoded
 from tests.api.core.data.striped import coded_operations, put_whole, stop
@@ -56,9 +56,9 @@ async def test_each_replica_is_at_the_shown_file_and_offset_and_damage_there_is_
         assert (o.disks.stores[1].quarantined_chunks(), o.disks.stores[2].missing_chunks()) == ([name], [name])
 
 
-async def test_a_replica_is_unverified_if_its_disk_is_down_or_runs_an_earlier_release(tmp_path, monkeypatch):
+async def test_a_replica_is_unverified_if_its_disk_is_down_or_does_not_respond(tmp_path, monkeypatch):
     async def refuse(*_, **__):
-        raise Refused("NoSuchMethod", "")
+        raise Unavailable("DeadlineExceeded", "no response in time")
 
     async with running_operations(tmp_path) as o:
         await o.put("k", random_bytes(5 * KIB))
@@ -69,7 +69,7 @@ async def test_a_replica_is_unverified_if_its_disk_is_down_or_runs_an_earlier_re
         assert [(one.state, one.reason) for one in chunk.replicas] == [
             ("intact", None),
             ("unverified", "the disk is down"),
-            ("unverified", "the disk's host runs an earlier release"),
+            ("unverified", "no response in time"),
         ]
 
 

@@ -71,7 +71,7 @@ def test_each_file_system_counts_once() -> None:
     assert capacity([disk(1, "a"), disk(2, "a"), disk(3, "b")]) == Capacity(200, 80, 2)
     assert capacity([disk(1, "a", 30, 10), disk(2, "a", 30, 25)]) == Capacity(60, 35, 1)  # with capacities
     assert capacity([disk(1, "a", 60, 30), disk(2, "a", 60, 30)]) == Capacity(100, 40, 1)
-    assert capacity([disk(1, ""), disk(2, "")]) == Capacity(200, 80, 2)  # daemons of an earlier release
+    assert capacity([disk(1, ""), disk(2, "")]) == Capacity(200, 80, 2)  # the file systems are unknown
 
 
 def test_names_are_sorted_by_their_numbers() -> None:

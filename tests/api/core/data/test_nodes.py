@@ -32,13 +32,12 @@ async def test_disks_of_the_configuration_are_registered_up_or_not(tmp_path: Pat
         assert {state.status for state in w.nodes.status()} == {None}
 
 
-@pytest.mark.parametrize("level", [1, 2])
-async def test_disks_are_registered_with_their_addresses_if_the_metadata_knows_such(level: int) -> None:
+async def test_disks_are_registered_with_their_addresses() -> None:
     """Else a process that starts while `trilith disk add` runs would remove the address, by which others find it."""
-    async with running_cluster(level=level, chunkds=2) as cluster:
+    async with running_cluster(chunkds=2) as cluster:
         info = await cluster.apps.nodes.space.read(since=trio.current_time())
         listening = {str(parse_address(node.listen, cluster.config.base)) for node in cluster.config.chunkd}
-        assert {disk.address for disk in info.disks} == (listening if level == 2 else {""})
+        assert {disk.address for disk in info.disks} == listening
 
 
 async def test_the_metadata_wins_over_the_configuration_of_a_disk(tmp_path: Path) -> None:

@@ -50,22 +50,22 @@ async def test_all_damaged_files_of_a_disk_are_repaired_after_their_objects_were
         assert {chunk_id: o.disks.chunk_file(1, chunk_id).read_bytes() for chunk_id in ids} == valid
 
 
-async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_other(
+async def test_notes_are_bounded_and_a_failing_daemon_disturbs_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_operations(tmp_path) as o:
-        old, new, _ = o.disks.clients
+        failing, working, _ = o.disks.clients
         sent: list[tuple[int, int]] = []
 
         async def refuse(*_: object, **__: object) -> None:
-            raise Refused("NoSuchMethod", "")
+            raise Refused("WrongDisk", "")
 
         async def count(ids: list[bytes], *, spot_checks: list[bytes], **_: object) -> None:
             sent.append((len(ids), len(spot_checks)))
             await trio.lowlevel.checkpoint()
 
-        monkeypatch.setattr(old, "report_chunk_reads", refuse)
-        monkeypatch.setattr(new, "report_chunk_reads", count)
+        monkeypatch.setattr(failing, "report_chunk_reads", refuse)
+        monkeypatch.setattr(working, "report_chunk_reads", count)
         await o.put("k", b"")
         version = replace((await o.find("k")).version, created_ms=0)
         monkeypatch.setattr(read_notices, "BUSY_READS", 2 * IDS_MAX)
@@ -73,7 +73,7 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):
             for number in range(IDS_MAX + 10):
-                notes.add(version, 1, number.to_bytes(32), (old.disk_id, new.disk_id))
+                notes.add(version, 1, number.to_bytes(32), (failing.disk_id, working.disk_id))
             await until(lambda calls=calls: len(sent) == calls)
         assert sent == [(IDS_MAX, read_notices.SPOT_CHECKS_MAX)] * 2
 

@@ -8,7 +8,7 @@ import pytest
 from api.core.data.worker_reports import read_workers
 from api.runtime.workers.states import WorkerState, WorkerStates
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import StatusRequest, WorkerReport
+from chunkd.protocol.messages import WorkerReport
 from cluster.errors import Refused
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until
@@ -52,7 +52,7 @@ async def test_only_current_reports_count_and_their_times_are_those_of_the_reade
 
     async def reports(node, **_):
         if node.name == "chunk-1":
-            raise Refused("NoSuchMethod", "an earlier release")
+            raise Refused("WrongDisk", "the daemon serves another disk")
         if node.name == "chunk-2":
             return [report("holder", 5, 2, "outdated"), report("replaced", 0, 1), report("paused", 600, 0)]
         return [report("holder", 3, 2), WorkerReport("garbled", 0, b"\xc1")]
@@ -64,9 +64,3 @@ async def test_only_current_reports_count_and_their_times_are_those_of_the_reade
     (state,) = found.by_process["holder"]
     assert (state.error, state.error_at) == ("", None)
     assert before <= state.succeeded_at + 103 <= after
-
-
-def test_a_poll_passes_between_this_release_and_earlier_ones():
-    earlier = msgspec.defstruct("StatusRequest", [], array_like=True)
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(StatusRequest(b"report")), type=earlier) == earlier()
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(earlier()), type=StatusRequest) == StatusRequest()

@@ -152,7 +152,6 @@ async def running_store(**options):
     async with running_cluster(**{"limits": LIMITS} | options) as cluster:
         store, key_id = Store(cluster, ACCESS, SECRET), new_key_id()
         assert (await store("PUT", "/bucket")).status == 200
-        if "level" not in options:
-            command = AddNamedKey("one", key_id, new_named_key_version(cluster.apps.sealer, key_id, 1))
-            await cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
+        command = AddNamedKey("one", key_id, new_named_key_version(cluster.apps.sealer, key_id, 1))
+        await cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
         yield store

@@ -293,15 +293,3 @@ async def test_a_policy_can_require_a_key_and_still_allows_uploads_in_parts():
         upload = (await on.ann("POST", "/anns/k?uploads", headers=required)).value("UploadId")
         assert (await on.ann("PUT", f"/anns/k?partNumber=1&uploadId={upload}", DATA)).status == 200
         assert (await on.ann("PUT", f"/anns/k?partNumber=1&uploadId={plain_upload}", DATA, required)).status == 403
-
-
-async def test_a_cluster_below_level_3_refuses_encryption_and_stores_nothing():
-    async with running_store(level=2) as store:
-        for mode in ENCRYPTED:
-            for method, target in (("PUT", "/bucket/k"), ("POST", "/bucket/k?uploads")):
-                answer = await store(method, target, DATA * (method == "PUT"), mode.write)
-                assert (answer.code, b"level 3" in answer.body) == ("NotImplemented", True), answer
-        assert (await store.set_default("<BucketKeyEnabled>true</BucketKeyEnabled>")).code == "NotImplemented"
-        assert (await store("DELETE", "/bucket?encryption")).status == 204
-        assert (await store("GET", "/bucket")).texts("Contents") == []
-        await store.multipart("k", [DATA], PLAIN)

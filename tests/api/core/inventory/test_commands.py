@@ -37,13 +37,6 @@ async def test_what_cannot_work_is_refused_at_once():
         await site.add(ann.key, OptionalFields=["Size"])
 
 
-async def test_a_cluster_at_level_3_has_no_inventories():
-    async with inventory_site(chunkds=1, level=3) as site:
-        refused(await site.send("PUT", ONE, configuration()), 501, "LevelTooLow")
-        assert await site.done("GET", "/inventories") == {"inventories": []}
-        await site.done("DELETE", ONE)
-
-
 @pytest.mark.slow
 async def test_the_steward_makes_the_report_that_the_command_asks_for(monkeypatch):
     monkeypatch.setattr(client, "POLL_S", 0.02)

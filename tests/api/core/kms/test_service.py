@@ -230,11 +230,3 @@ async def test_the_operator_port_refuses_what_is_wrong() -> None:
         ):
             refused(await keyed.operator(method, path, body), status, error)
         assert [key["name"] for key in (await keyed.done("GET", "/kms"))["keys"]] == ["pay"]
-
-
-async def test_a_cluster_below_level_3_has_no_keys() -> None:
-    async with running_cluster(level=2) as cluster:
-        keyed = Keyed(cluster)
-        refused(await keyed.operator("POST", "/kms", {"name": "pay"}), 501, "LevelTooLow")
-        assert await put(keyed.root, "k", {SSE: "AES256"}) == "NotImplemented"
-        assert await keyed.done("GET", "/kms") == {"keys": [], "unreadable": {}}

@@ -1,4 +1,4 @@
-"""Deleting a bucket with uploads in progress, at each feature level and for any number of uploads."""
+"""Deleting a bucket with uploads in progress, for any number of uploads."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -20,7 +20,6 @@ from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 from metaraft.protocol.results import Result
-from metaraft.rows.schema import LEVEL
 from metaraft.state.buckets import UPLOADS_ABORTED_MAX
 from tests.api.local_metadata import FakeMetadata
 from tests.api.refusals import raises_code
@@ -58,17 +57,16 @@ def begin(key: str) -> CreateUpload:
 
 
 @asynccontextmanager
-async def filled(level: int) -> AsyncIterator[Filled]:
-    """A cluster of this level, with three uploads in the bucket."""
-    async with running_cluster(level=level, chunkds=1) as cluster:
+async def filled() -> AsyncIterator[Filled]:
+    """A cluster with three uploads in the bucket."""
+    async with running_cluster(chunkds=1) as cluster:
         made = Filled(cluster.apps.meta, cluster.apps.operations.buckets)
         await made.do(CreateBucket("spare", "root", SCHEME), begin("a"), begin("a"), begin("b"))
         yield made
 
 
-@pytest.mark.parametrize("level", range(1, LEVEL + 1))
-async def test_a_bucket_with_only_uploads_is_deleted_with_them(level: int) -> None:
-    async with filled(level) as made:
+async def test_a_bucket_with_only_uploads_is_deleted_with_them() -> None:
+    async with filled() as made:
         with raises_code(Refused, "BucketNotEmpty"):
             await made.buckets.delete("spare", call())
         assert await made.uploads() == ["a", "a", "b"]
@@ -78,10 +76,9 @@ async def test_a_bucket_with_only_uploads_is_deleted_with_them(level: int) -> No
         assert await made.uploads() == []
 
 
-@pytest.mark.parametrize("level", range(1, LEVEL + 1))
 @pytest.mark.exhaustive
-async def test_a_refused_deletion_keeps_the_uploads(level: int) -> None:
-    async with filled(level) as made:
+async def test_a_refused_deletion_keeps_the_uploads() -> None:
+    async with filled() as made:
         await made.do(PutObject("spare", 2, "k", 1, "e", "text/plain", Inline(b"x")))
         with raises_code(Refused, "BucketNotEmpty"):
             await made.buckets.delete("spare", call(), with_uploads=True)

@@ -42,20 +42,17 @@ async def test_large_settings_shorten_a_page(monkeypatch):
         assert [*map(len, (await read_all_buckets(cluster.read, query)).settings)] == [1, 1, 1, 0, 1]
 
 
-async def test_an_older_leader_is_asked_for_the_details_of_each_bucket():
+async def test_the_details_of_buckets_are_joined_from_all_pages():
     async with running_cluster() as cluster:
         root = root_of(cluster)
         await root("PUT", "/tagged")
         await root("PUT", "/tagged?tagging", TAGS)
         await root("PUT", "/tagged/a", b"abc")
 
-        async def read_older(query):
-            return await cluster.read(replace(query, with_usage=False, settings=()) if query == wanted else query)
-
         wanted = ListBuckets(with_usage=True, settings=(BUCKET_TAGS,))
         found = await read_all_buckets(cluster.read, replace(wanted, limit=1))
         assert (usage_by_bucket_name(found)["tagged"].bytes, [*map(len, found.settings)]) == (3, [0, 1])
-        assert await read_all_buckets(read_older, wanted) == found
+        assert await read_all_buckets(cluster.read, wanted) == found
 
 
 async def test_a_page_of_accounts_ends_with_the_last_user_that_was_read():

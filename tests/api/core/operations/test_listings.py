@@ -11,7 +11,6 @@ from trio.testing import MockClock
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.operations.listings import Listing
-from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
@@ -94,18 +93,6 @@ async def test_a_page_has_its_key_however_much_is_written_meanwhile() -> None:
 
     s3.meta.before = write
     assert keys(await s3.call("GET", "/bucket?list-type=2&max-keys=1")) == ["z"]
-
-
-async def test_an_older_leader_gives_a_short_page() -> None:
-    s3 = sparse("z")
-
-    async def refuse(call: object) -> None:
-        if isinstance(call, FillPage):
-            raise Refused("BadQuery", "the query is unknown")
-
-    s3.meta.before = refuse
-    page = await s3.call("GET", "/bucket?list-type=2")
-    assert (keys(page), truncated(page)) == ([], True)
 
 
 async def test_a_member_fills_a_page_in_a_thread() -> None:

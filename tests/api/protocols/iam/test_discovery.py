@@ -62,7 +62,7 @@ async def test_the_error_for_a_malformed_token_file_does_not_show_its_content(tm
 def test_the_configuration_needs_the_address_of_the_keys_only_without_tls(tmp_path: Path) -> None:
     file, plain = tmp_path / "cluster.toml", dump(make_config(tmp_path))
     file.write_text(f'{plain}\n[[oidc]]\nissuer = "https://keycloak"\naudiences = ["files"]\n')
-    assert "ca_file" not in dump(load(file))  # older programs refuse unknown keys
+    assert "ca_file" not in dump(load(file))
     file.write_text(file.read_text().replace("https://keycloak", "http://keycloak"))
     with pytest.raises(Refused, match="jwks_url is missing"):
         load(file)

@@ -89,11 +89,10 @@ def test_the_section_is_written_only_if_it_is_set_and_its_password_is_not_listed
     assert "hush" not in listed + repr(wanted)
 
 
-@pytest.mark.parametrize(("ldap", "status", "code"), [(None, 403, "AccessDenied"), (LDAP, 501, "LevelTooLow")])
-async def test_sign_in_needs_a_directory_and_level_4(ldap, status, code):
-    async with running_cluster(chunkds=1, level=3, ldap=ldap) as cluster:
-        assert (await Person(cluster).call("GET", "/ldap")).json == {"offered": ldap is not None}
-        refused(await Person(cluster).call("POST", "/ldap", {"name": "ann", "password": "x"}), status, code)
+async def test_sign_in_needs_a_directory():
+    async with running_cluster(chunkds=1) as cluster:
+        assert (await Person(cluster).call("GET", "/ldap")).json == {"offered": False}
+        refused(await Person(cluster).call("POST", "/ldap", {"name": "ann", "password": "x"}), 403, "AccessDenied")
 
 
 async def test_a_failed_sign_in_names_no_server(monkeypatch):

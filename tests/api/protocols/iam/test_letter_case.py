@@ -1,9 +1,10 @@
-"""Names in an account, and the keys of a user's or role's tags, ignore letter case from feature level 3 on."""
+"""Names in an account, and the keys of a user's or role's tags, ignore letter case."""
 
 import pytest
 
 from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.rows.schema import LEVEL
 from tests.api.protocols.iam.local_iam import LocalIam
 from tests.api.protocols.iam.sdk import document, trust
 
@@ -113,9 +114,8 @@ async def test_names_of_level_2_that_differ_only_in_case_keep_working():
     keys = {name: await iam.user(name) for name in ("ann", "Ann", "Bob")}
     for key in ("team", "Team"):
         await iam.done("TagUser", UserName="Bob", Tags__member__1__Key=key, Tags__member__1__Value="")
-    assert (await iam("GetUser", UserName="bob")).code == "NoSuchEntity"
-    assert await listed(iam, "ListUsers", "UserName") == ["Ann", "Bob", "ann"]
-    iam.meta.state.do(RaiseLevel(3))
+    for level in range(3, LEVEL + 1):
+        iam.meta.state.do(RaiseLevel(level))
     assert await listed(iam, "ListUsers", "UserName") == ["Ann", "ann", "Bob"]
     for name, key in keys.items():
         assert await listed(iam, "ListAccessKeys", "AccessKeyId", UserName=name) == [key.access_key]

@@ -4,10 +4,9 @@ import base64
 import json
 import math
 
-import msgspec
 import pytest
 
-from api.core.access.sessions import Session, open_session, seal_session
+from api.core.access.sessions import Session, open_session
 from cluster.sealing import Sealer
 from tests.api.protocols.iam.local_iam import ROOT, LocalIam
 from tests.api.protocols.iam.sdk import document, trust
@@ -18,9 +17,9 @@ CLAIM = "https://aws.amazon.com/tags"
 SETTING = ["sts:AssumeRole*", "sts:TagSession", "sts:SetSourceIdentity"]
 
 
-async def with_role(trusted: object = SETTING, level: int = 3) -> tuple[LocalIam, dict[str, str]]:
+async def with_role(trusted: object = SETTING) -> tuple[LocalIam, dict[str, str]]:
     """A role with the tags Team=role and Site=north, and the parameters that assume it."""
-    iam = LocalIam((CONFIG,), Provider(RSA), level)
+    iam = LocalIam((CONFIG,), Provider(RSA))
     number = (await iam("GetCallerIdentity")).value("GetCallerIdentityResult", "Account")
     provider = f"arn:aws:iam::{number}:oidc-provider/login.example.com/realm"
     policy = trust(action=trusted, Principal={"AWS": number, "Federated": provider})
@@ -105,20 +104,9 @@ async def test_tags_are_limited() -> None:
         assert (await iam("AssumeRole", ROOT, **role, **tags(**values))).code == code
 
 
-async def test_at_level_2_a_request_cannot_set_what_older_processes_would_ignore() -> None:
-    iam, role = await with_role(level=2)
-    for given in (tags(a="1"), {"SourceIdentity": "ann"}):
-        assert (await iam("AssumeRole", **role, **given)).status == 501
-
-
-def test_tokens_are_understood_across_releases() -> None:
+def test_an_old_token_without_the_later_fields_is_understood() -> None:
     fields = ["secret", 1, 9, "", "", "AROA1", "work", [], "arn:aws:iam::1:oidc-provider/a.b"]
     sealer = Sealer(bytes(32))
     older = base64.b64encode(sealer.seal(json.dumps(fields), "session ASIA1")).decode()
     session = open_session(sealer, "ASIA1", older, 2)
     assert session == Session("secret", 1, 9, role_id="AROA1", name="work", provider=fields[-1])
-
-    newer = seal_session(sealer, "ASIA1", msgspec.structs.replace(session, claims=(("amr", ("otp",)),)))
-    released = msgspec.defstruct("Released", Session.__struct_fields__[: len(fields)], array_like=True)
-    found = msgspec.json.decode(sealer.unseal(base64.b64decode(newer), "session ASIA1"), type=released)
-    assert list(msgspec.structs.astuple(found)) == fields

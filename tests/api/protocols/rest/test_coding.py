@@ -8,7 +8,6 @@ import pytest
 from cluster.errors import Refused
 from cluster.limits import MIB
 from metaraft.protocol.model import ErasureCoded, Replicated
-from metaraft.rows.schema import LEVEL
 from tests.api.local_operations import running_operations
 from tests.api.whole_cluster import refused, running_cluster
 from tests.replicas import replicas_below
@@ -41,18 +40,16 @@ async def test_a_bucket_is_coded_when_it_is_made_or_later():
 
 
 @pytest.mark.parametrize(
-    ("coded", "nodes", "level", "outcome"),
+    ("coded", "nodes", "outcome"),
     [
-        ("2+1", 3, LEVEL, ErasureCoded(2, 1)),
-        ("auto", 4, LEVEL, ErasureCoded(2, 2)),
-        ("auto", 2, LEVEL, Replicated(3)),
-        ("auto", 3, 2, Replicated(3)),
-        ("4+2", 3, LEVEL, "InvalidArgument"),
-        ("2+1", 3, 2, "LevelTooLow"),
+        ("2+1", 3, ErasureCoded(2, 1)),
+        ("auto", 4, ErasureCoded(2, 2)),
+        ("auto", 2, Replicated(3)),
+        ("4+2", 3, "InvalidArgument"),
     ],
 )
-async def test_new_buckets_get_the_default_coding_and_only_auto_falls_back(tmp_path, coded, nodes, level, outcome):
-    async with running_operations(tmp_path, nodes=nodes, level=level, up=False) as o:
+async def test_new_buckets_get_the_default_coding_and_only_auto_falls_back(tmp_path, coded, nodes, outcome):
+    async with running_operations(tmp_path, nodes=nodes, up=False) as o:
         o.do.buckets._coded = coded
         try:
             result = (await o.do.buckets.create("new", o.call())).scheme

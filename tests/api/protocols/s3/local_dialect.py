@@ -29,7 +29,6 @@ from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.runtime.http.messages import Request, parse_headers
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
-from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import access_over
 from tests.api.local_operations import LIMITS, LocalOperations, running_operations
 from tests.api.protocols.s3.dialect_client import ROOT, FixedPrincipal, NoPosts
@@ -177,11 +176,9 @@ def completion(*parts: tuple[int, str] | tuple[int, str, str]) -> str:
 
 
 @asynccontextmanager
-async def running_dialect(
-    root: Path, *, limits: Limits = LIMITS, disks: bool = True, level: int = LEVEL
-) -> AsyncGenerator[LocalDialect]:
+async def running_dialect(root: Path, *, limits: Limits = LIMITS, disks: bool = True) -> AsyncGenerator[LocalDialect]:
     """The dialect over three daemons in a folder. Without `disks` none runs, so only small objects can be stored."""
-    async with running_operations(root, limits=limits, up=disks, level=level) as do, trio.open_nursery() as nursery:
+    async with running_operations(root, limits=limits, up=disks) as do, trio.open_nursery() as nursery:
         answers = SlowOperationResponder("host-1")
         await nursery.start(answers.run)
         yield LocalDialect(do, limits, answers)

@@ -11,9 +11,7 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.settings.tags import TAGS
 from metaraft.protocol.model import Replicated
 from tests.api.local_metadata import FakeMetadata
-from tests.api.protocols.iam.sdk import ROOT, Sdk, document, running_sdk
-from tests.api.served_cluster import served
-from tests.api.whole_cluster import running_cluster
+from tests.api.protocols.iam.sdk import ROOT, document, running_sdk
 
 ARN = "arn:aws:s3:::photos"
 
@@ -93,16 +91,6 @@ async def test_each_call_needs_its_own_action_and_supplies_its_tags():
         await api.refused("AccessDenied", "untag_resource", **bucket, TagKeys=["own", "team"])
         await allow("list", "s3:ListTagsForResource")
         assert (await api.list_tags_for_resource(**bucket))["Tags"] == blue["Tags"]
-
-
-async def test_at_level_2_single_tags_are_refused_so_that_clients_replace_all():
-    async with running_cluster(level=2) as cluster, served(cluster) as access:
-        sdk = Sdk(cluster, access.endpoint)
-        api, bucket = await control(sdk)
-        await sdk.client("s3").create_bucket(Bucket="photos", CreateBucketConfiguration={"Tags": listed(team="blue")})
-        await api.refused("MethodNotAllowed", "tag_resource", 405, **bucket, Tags=listed(team="red"))
-        await api.refused("MethodNotAllowed", "untag_resource", 405, **bucket, TagKeys=["team"])
-        assert (await api.list_tags_for_resource(**bucket))["Tags"] == listed(team="blue")
 
 
 @pytest.mark.parametrize("before", [None, {"old": ""}])

@@ -108,11 +108,10 @@ async def test_the_bytes_of_one_process_count_in_another(method):
 
 
 async def test_refusals_of_a_change():
-    async with cluster_of_ann_and_bob(chunkds=1, level=3) as cluster:
+    async with cluster_of_ann_and_bob(chunkds=1) as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         refused(await cluster.call("PUT", "/buckets/anns/limits", b"{}", key=ANN), 403, "AccessDenied")
         refused(await operator(cluster, "GET", "/users/nobody/limits"), 404, "NoSuchUser")
         for body in ({"requests_per_s": 0}, {"bytes_per_s": 1}, {"requests": 1}, {"requests_per_s": 2**63}):
             assert (await set_bucket(cluster, "anns", **body)).status == 400
-        assert (await set_bucket(cluster, "anns", requests_per_s=1)).json["code"] == "LevelTooLow"
         assert (await cluster.get("/buckets/anns/limits")).json == NONE

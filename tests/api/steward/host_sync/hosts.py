@@ -25,6 +25,7 @@ from cluster.identity import (
     read_credentials,
     write_credentials,
 )
+from cluster.local.create import FOUNDING_LEVEL
 from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -69,12 +70,12 @@ class Host:
 
 
 @asynccontextmanager
-async def three_hosts(root, level=3, *, has_disk=True):
+async def three_hosts(root, *, has_disk=True):
     """As a cluster that was set up by hand: all have the same file, and only the first has the CA's key."""
     made, ports = make_config(root), free_loopback_ports(2)
     made = replace(
         made,
-        founding_level=level,
+        founding_level=FOUNDING_LEVEL,
         member=(replace(made.member[0], listen=f"tcp:127.0.0.1:{ports[0]}"),),
         chunkd=(replace(made.chunkd[0], listen=f"tcp:127.0.0.1:{ports[1]}"),),
         api=tuple(ApiConfig(name=name) for name in NODES[2:]),

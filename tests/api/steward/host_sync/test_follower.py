@@ -14,13 +14,11 @@ from api.steward.host_sync.sharing import APPLIED_FILE, own_decryption_key
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
-from cluster.identity import Credentials, load_identity, make_cluster_key, make_node_certificate, write_credentials
+from cluster.identity import Credentials, make_cluster_key, make_node_certificate, write_credentials
 from cluster.local import public
 from cluster.node_keys.registry import Registry
 from metaraft.backup.restore import reset_rows_for_restore
-from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetRegistry, SetSharedFiles
-from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.node_keys import TRUST_PREFIX
 from tests.api.steward.host_sync.hosts import NODES, SECRET, settle, three_hosts
@@ -36,14 +34,8 @@ async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_
 
 
 @pytest.mark.exhaustive
-async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
-    async with three_hosts(tmp_path, level=2) as (first, second, third):
-        await settle(first, second)
-        assert "below feature level 3" in (await first.notes())[0]
-        operator = MetaClient(first.config, load_identity(first.config, "m1"))
-        await first.nursery.start(operator.run)
-        await operator.commit(RaiseLevel(3), deadline=trio.current_time() + first.config.timings.metadata_deadline_s)
-
+async def test_the_registry_waits_for_a_host_that_is_down(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second)
         [note] = await first.notes()
         assert "not locked out until the keys of api-3 are registered" in note

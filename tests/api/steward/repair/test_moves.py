@@ -1,4 +1,4 @@
-"""Replicas move away from absent and drained disks, from level 2 on."""
+"""Replicas move away from absent and drained disks."""
 
 from pathlib import Path
 
@@ -7,10 +7,9 @@ import trio
 
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Unavailable
 from metaraft.protocol.commands.chunks import DropSurplusReplicas
 from metaraft.protocol.commands.disks import ChangeDisk, RecordDiskDown
-from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import (
     assert_whole,
@@ -88,20 +87,3 @@ async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues
         assert all(drained not in disks and len(disks) == 3 for disks in holders(o).values())
         for key, body in data.items():
             await assert_whole(o, key, body)
-
-
-async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path) -> None:
-    """There, surplus ones could not be dropped."""
-
-    async def refuse(command: object) -> None:
-        if isinstance(command, RecordUnderReplicated | ReportRepair | DropSurplusReplicas):
-            raise Refused("LevelTooLow", "the cluster is at level 1")
-
-    async with steward(tmp_path, nodes=4) as (o, s):
-        await o.disks.stop(0)
-        await stored(o, "k")
-        await o.disks.start(0)
-        before = holders(o)
-        o.meta.before = refuse
-        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
-        assert holders(o) == before

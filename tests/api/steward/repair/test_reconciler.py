@@ -17,15 +17,14 @@ from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyTask
 from api.steward.repair.replica_plan import DiskSet
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.disks import ReplaceDisk
 from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair, ReportSlices
-from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
-from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.slices import Share
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import refusal
@@ -110,20 +109,13 @@ async def test_a_replica_that_is_not_on_its_disk_does_not_count(tmp_path: Path) 
             assert (found.chunks, found.lost) == (1, number - 1)
 
 
-@pytest.mark.parametrize("has_count", [True, False], ids=["present level", "level 1"])
-async def test_a_deleted_replica_is_made_again(tmp_path: Path, has_count: bool) -> None:
-    async def refuse(command: object) -> None:
-        if isinstance(command, RecordUnderReplicated) and not has_count:
-            raise Refused("LevelTooLow", "the cluster is at level 1")
-
+async def test_a_deleted_replica_is_made_again(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         old = o.disks.clients[0].disk_id
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
-        repair = reconciler_of(o)
-        o.meta.before = refuse
-        assert await repair.repair_all(s.epoch)
+        assert await reconciler_of(o).repair_all(s.epoch)
         assert replicas(o) == {chunk_id.hex(): 3}
         assert old in rows(o)[chunk_id.hex()].holders
         assert await counted(o) is None
@@ -401,31 +393,6 @@ async def test_a_routine_count_places_only_its_sample_and_the_faulty_chunks(tmp_
         await repair.repair_all(s.epoch)
         assert placed == {first, last}
         assert {*replicas(o).values()} == {3}
-
-
-async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp_path, monkeypatch):
-    monkeypatch.setattr(scanner, "PAGE_MAX", 1)
-    async with steward(tmp_path, nodes=4) as (o, s):
-        for key in "abcd":
-            await stored(o, key)
-        read = o.meta.read
-
-        async def read_as_released(query, **options):
-            if isinstance(query, GetSliceScans):
-                raise Refused("BadQuery", "the query is unknown")
-            return await read(ListChunks(query.cursor, 1) if isinstance(query, ListChunks) else query, **options)
-
-        async def refuse(command):
-            if isinstance(command, ReportRepair) and required_feature_level(command) > 3:
-                raise Refused("LevelTooLow", "the cluster is at level 3")
-
-        monkeypatch.setattr(o.meta, "read", read_as_released)
-        o.meta.before = refuse
-        gone = next(iter(rows(o).values())).holders[0]
-        o.meta.state.do(RemoveDisk(gone))
-        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, is_shared=True).repair_all(s.epoch)
-        assert {len({*row.holders} - {gone}) for row in rows(o).values()} == {3}
-        assert await counted(o) is None
 
 
 async def test_a_shared_count_that_a_later_count_has_overtaken_begins_again(tmp_path, monkeypatch):

@@ -114,22 +114,6 @@ async def test_changes_of_a_replica_reach_its_original_and_do_not_return():
 
 
 @pytest.mark.exhaustive
-async def test_a_site_of_level_3_gets_changes_of_replicas_but_none_of_its_originals():
-    async with site(level=3) as old, site() as new:
-        for here, there in ((old, new), (new, old)):
-            await here.add_target(there)
-            await here.replicate(rule(existing="Disabled"))
-            await here.ok("PUT", "/data?object-lock", LOCK)
-        for here, key in ((old, "old"), (new, "new")):
-            await here.put(key)
-            await here.caught_up()
-        for key in ("old", "new"):
-            await new.hold(key)
-        await until(lambda: old.is_held("new"))
-        assert "level 4" in await new.wait(code=1)
-
-
-@pytest.mark.exhaustive
 async def test_a_version_that_is_encrypted_later_gets_an_encrypted_replica():
     async with two_sites() as (near, far):
         await near.put("k", b"1")
@@ -158,19 +142,8 @@ async def test_a_new_write_does_not_wait_for_the_first_copy(monkeypatch):
         assert (await far.history())["z"] == (await near.history())["z"]
 
 
-@pytest.mark.exhaustive
-async def test_level_3_refuses_a_search_that_would_send_the_markers_of_lifecycle():
-    async with site() as far, site(level=3) as near:
-        await near.add_target(far)
-        expiry = "<Rule><Filter/><Status>Enabled</Status><Expiration><Days>1</Days></Expiration></Rule>"
-        await near.ok("PUT", "/data?lifecycle", f"<LifecycleConfiguration>{expiry}</LifecycleConfiguration>".encode())
-        await near.trilith("replication", "add", "data", "far", "--prefix", "a/")
-        assert "level 4" in (await near.trilith("replication", "add", "data", "far", "--prefix", "b/", code=1)).output
-
-
-@pytest.mark.parametrize("level", [3, 4])
-async def test_many_keys_at_once_are_each_recorded_with_or_without_batches(level):
-    async with site() as far, site(level=level) as near:
+async def test_many_keys_at_once_are_each_recorded():
+    async with site() as far, site() as near:
         await near.add_target(far)
         for key in range(40):
             await near.put(key, b"x")

@@ -6,7 +6,7 @@ import pytest
 
 from api.client.s3_writes import tagging_document
 from api.protocols.s3.formats.originals import QUIET
-from tests.api.originals import KMS, UUID, given
+from tests.api.originals import UUID, given
 from tests.api.protocols.s3.signed_client import Client, code
 from tests.api.steward.replication.sites import BOTH, rule, site, two_sites
 from tests.api.users import add
@@ -105,15 +105,3 @@ async def test_a_change_of_one_replica_reaches_another_with_the_same_id_and_does
         await far.ok("PUT", "/data/k?tagging", TAGS)
         await until(lambda: has_tags(third, version))
         assert (await near.link())["waiting"] == 0
-
-
-@pytest.mark.exhaustive
-async def test_sites_of_the_levels_4_and_5_replicate_to_each_other():
-    async with site(level=4) as old, site() as new:
-        for here, there, key in ((old, new, "a"), (new, old, "b")):
-            await here.add_target(there)
-            await here.replicate(rule(existing="Disabled"))
-            await here.put(key, b"content", **KMS)
-            await here.wait()
-        assert [one == other for one, other in zip(await facts(old), await facts(new), strict=True)] == [True, False]
-        assert (await old.verify(), await new.verify()) == ([], [])

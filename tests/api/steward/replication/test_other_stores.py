@@ -14,8 +14,6 @@ from cluster import outside_proxy
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.limits import MIB
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.targets import Target
 from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.client.certificates import plain_certificates
@@ -254,14 +252,14 @@ async def test_a_run_of_new_keys_needs_no_head_if_the_store_enforces_conditions(
 
 
 @pytest.mark.slow
-async def test_the_upgrade_to_level_4_finds_a_replica_that_an_earlier_release_has_left_in_clear(monkeypatch):
+async def test_a_verification_finds_an_old_replica_that_was_left_in_clear(monkeypatch):
     async def trusts(*_):
         return True
 
     async def finds_nothing(*_):
         return []
 
-    async with mock_store(careless) as store, site(level=3) as near:
+    async with mock_store(careless) as store, site() as near:
         await near.add_target(store)
         await near.put("secret", b"text", x_amz_server_side_encryption="aws:kms")
         with monkeypatch.context() as earlier:
@@ -269,6 +267,4 @@ async def test_the_upgrade_to_level_4_finds_a_replica_that_an_earlier_release_ha
             earlier.setattr("api.steward.replication.transfer.find_replica_differences", finds_nothing)
             await near.replicate()
             await near.caught_up()
-        assert "level 4" in (await target(near, "set", "far", "--allow-loss", "tags", code=1)).stderr
-        await MetaCalls(near.cluster.apps.meta, near.cluster.config.timings).commit(RaiseLevel(4))
-        assert "different: encryption" in await near.wait(code=1)
+        assert await near.verify(code=1) == ["secret differs encryption"]

@@ -24,7 +24,7 @@ def back_up(one):
 
 
 async def restore(one, backup, *, keeps_id=True, resumes=True):
-    """Without `keeps_id` the old id is forgotten, as in a restore by a release of level 3."""
+    """Without `keeps_id` the old id is forgotten, as in the data of a cluster that an old release restored."""
     rows = backup.copy()
     if keeps_id:
         rows.put(FORMAT_KEY, msgspec.msgpack.encode(DatabaseFormat(SCHEMA, one.cluster.config.cluster_id)))
@@ -46,10 +46,10 @@ def restore_source(monkeypatch):
 
 
 @BOTH
-@pytest.mark.parametrize(("level", "keeps_id"), [(4, True), (3, True), (4, False)])
+@pytest.mark.parametrize("keeps_id", [True, False])
 @pytest.mark.sample(every=6)
-async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_source, foreign, level, keeps_id):
-    async with site(foreign=foreign) as far, site(level=level) as near:
+async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_source, foreign, keeps_id):
+    async with site(foreign=foreign) as far, site() as near:
         await near.add_target(far)
         for each in (near, far):
             await each.ok("PUT", "/data?object-lock", LOCK)
@@ -68,10 +68,9 @@ async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_so
         assert await far.history() == await near.history()
         for part in ("legal-hold", "retention", "tagging"):
             assert await far.body(f"changed?{part}") == await near.body(f"changed?{part}")
-        if level == 4:
-            await near.ok("DELETE", f"/data/undeleted?versionId={marker}")
-            assert await near.verify() == []
-            assert await far.body("undeleted") == b"old"
+        await near.ok("DELETE", f"/data/undeleted?versionId={marker}")
+        assert await near.verify() == []
+        assert await far.body("undeleted") == b"old"
 
 
 @pytest.mark.sample(every=2)

@@ -158,15 +158,6 @@ async def test_one_command_replicates_shows_and_removes():
         assert (await trilith("replication", "rm", "default")).output == "default is not replicated\n"
 
 
-async def test_a_cluster_below_level_3_has_no_rules():
-    async with site(level=2) as near:
-        assert (
-            code(await near.s3("PUT", "/data?replication", document(rule()))) == "InvalidRequest"
-        )  # it has no targets
-        assert code(await near.s3("PUT", "/data/k", b"", REPLICA)) == "NotImplemented"
-        await near.ok("DELETE", "/data?replication")
-
-
 @pytest.mark.exhaustive
 async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
     async with two_sites(accounts=("*",)) as (near, far):

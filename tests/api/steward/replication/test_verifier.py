@@ -6,7 +6,7 @@ import trio
 from api.client.s3_writes import tagging_document
 from api.steward.replication import verifier
 from metaraft.state import replication_verification
-from tests.api.steward.replication.sites import BOTH, site, two_sites
+from tests.api.steward.replication.sites import BOTH, two_sites
 from tests.polling import until
 
 
@@ -146,8 +146,3 @@ async def test_another_steward_continues_and_the_named_findings_are_bounded(monk
         assert (await near.wait(code=1)).count("): missing") == 2
         assert await near.verify("--cancel") == []
         await near.wait()
-
-
-async def test_a_verification_needs_level_4():
-    async with site(level=3) as near:
-        assert (await near.cluster.call("POST", "/buckets/data/replication/verification")).json["code"] == "LevelTooLow"

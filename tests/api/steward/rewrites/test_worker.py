@@ -44,7 +44,7 @@ class Bucket:
 
     def __init__(self, o, collector):
         self.o, self.collector, disks = o, collector, o.disks
-        keys = ObjectKeys(o.meta, KeyService(o.meta, Sealer(bytes(32))))
+        keys = ObjectKeys(KeyService(o.meta, Sealer(bytes(32))))
         self.content = StoredContent(disks.reader, disks.writer, disks.budget, keys, disks.config.timings)
         self.config = replace(disks.config, limits=replace(disks.config.limits, repair_bytes_per_s=100 * GIB))
 

@@ -149,12 +149,10 @@ def test_each_kind_of_policy_has_rules_of_its_own(kind: str, statement: dict, me
         ({"Condition": {"StringLike": {"kms:ViaService": "s3.*"}}}, "'kms:ViaService' is not a condition key"),
     ],
 )
-def test_what_only_iam_stores_is_refused_for_a_bucket_and_at_level_2(change: dict, message: str) -> None:
+def test_what_only_iam_stores_is_refused_for_a_bucket(change: dict, message: str) -> None:
     assert message in refusal("bucket", SHARE | change)
     document = json.dumps({"Version": "2012-10-17", "Statement": ALLOW | change})
     assert len(parse(document, "identity").statements) == 1
-    with pytest.raises(Refused, match=message):
-        parse(document, "identity", level=2)
 
 
 @pytest.mark.parametrize("resource", ["arn:*:s3:::photos/*", "arn:aws:s3"])
@@ -168,8 +166,6 @@ def test_version_id_and_statement_are_checked() -> None:
     assert "Version" in refusal("bucket", SHARE, Version="2012-10-18")
     assert "Version" in refusal("bucket", SHARE, Version=["2012-10-17"])
     assert "Id: '5' is not a string" in refusal("bucket", SHARE, Id=5)
-    with pytest.raises(Refused, match="Id: this element is only allowed"):
-        parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity", level=2)
     assert parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity").statements
     for nothing in ([], None, "x"):
         assert "a list of at least one" in refusal("bucket", nothing)

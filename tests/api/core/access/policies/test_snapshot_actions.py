@@ -13,10 +13,10 @@ from cluster.errors import Refused
 READ, CREATE, MANAGE = (f"trilith:{verb}Snapshots" for verb in ("Read", "Create", "Manage"))
 
 
-def covered(kind, effect, element, action, level=3):
+def covered(kind, effect, element, action):
     statement = {"Effect": effect, element: action, "Resource": "arn:aws:s3:::photos*"}
     statement |= {"Principal": "*"} if kind == "bucket" else {}
-    policy = parse(json.dumps({"Statement": statement}), kind, "photos", level=level)
+    policy = parse(json.dumps({"Statement": statement}), kind, "photos")
     return policy.statements[0].actions & PAST_ACTIONS
 
 
@@ -44,12 +44,6 @@ def test_policies_written_for_the_present_grant_nothing_in_the_past(kind, effect
 def test_a_bucket_policy_cannot_grant_a_change_of_snapshots(action):
     with pytest.raises(Refused, match="not an action of s3"):
         covered("bucket", "Allow", "Action", action)
-
-
-@pytest.mark.parametrize("kind", ["identity", "bucket"])
-def test_older_programs_get_no_policy_that_names_these_actions(kind):
-    with pytest.raises(Refused, match="an action on a bucket's snapshots or history"):
-        covered(kind, "Allow", "Action", READ, level=2)
 
 
 def test_of_the_named_policies_only_those_of_administrators_read_the_past():

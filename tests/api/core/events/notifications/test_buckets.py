@@ -128,11 +128,3 @@ async def test_rules_that_are_added_at_the_same_time_all_stay():
             for name in "abcde":
                 nursery.start_soon(add, name)
         assert sorted(one["id"] for one in (await site.json("notification", "list", "default"))["rules"]) == [*"abcde"]
-
-
-async def test_below_level_3_there_are_no_rules_and_no_targets():
-    async with running_site(steward=False, level=2) as site:
-        assert (await site.s3("PUT", PATH, configuration())).status == 200
-        assert inner(await site.s3("GET", PATH)) == ""
-        assert await site.json("target", "list") == {"targets": []}
-        assert "LevelTooLow" in (await site.trilith("target", "add", "hook", site.inbox.url, code=1)).stderr

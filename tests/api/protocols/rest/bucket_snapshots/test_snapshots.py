@@ -134,10 +134,3 @@ async def test_bad_requests_are_refused():
             refused(await cluster.get(f"/buckets/{name}/snapshots"), 404, "NoSuchBucket")
             refused(await cluster.call("POST", f"/buckets/{name}/snapshots", b'{"label": "a"}'), 404, "NoSuchBucket")
             refused(await cluster.call("DELETE", f"/buckets/{name}/history"), 404, "NoSuchBucket")
-
-
-async def test_a_cluster_below_level_3_refuses_snapshots():
-    async with running_cluster(level=2) as cluster:
-        await cluster.put(B)
-        refused(await send(cluster, "POST", "/snapshots", {"label": "a"}), 501, "LevelTooLow")
-        assert (await cluster.get(f"{B}/snapshots")).json["snapshots"] == []

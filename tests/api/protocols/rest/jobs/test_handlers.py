@@ -162,11 +162,6 @@ async def test_bad_orders_are_refused_and_leave_nothing():
         assert await site.done("GET", "/jobs") == {"jobs": []}
 
 
-async def test_a_cluster_at_level_2_has_no_jobs():
-    async with running_site(level=2) as site:
-        refused(await site.send("POST", "/jobs", RENAME), 501, "LevelTooLow")
-
-
 async def test_a_restore_undoes_a_copy_that_changed_only_the_key():
     async with running_site() as site:
         keyed = keyed_cluster.Keyed(site.cluster)

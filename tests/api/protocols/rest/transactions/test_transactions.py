@@ -268,9 +268,3 @@ async def test_invalid_transactions_are_refused_with_their_operation():
             cluster, *(op("put", f"default/{number}", text=json.dumps([number] * 2000)) for number in range(100))
         )
         assert (await cluster.get("/buckets/default")).json["objects"] == 100
-
-
-async def test_a_cluster_below_level_3_has_no_transactions():
-    async with running_cluster(level=2) as cluster:
-        answer = await transact(cluster, op("put", "default/k", text=""), idempotency_key="one")
-        assert (failure(answer), await contents(cluster)) == ((501, "LevelTooLow", None), {})

@@ -4,8 +4,7 @@ import pytest
 
 from api.core.access.principal import ANONYMOUS
 from tests.api.protocols.s3.buckets.requests import bucket_configuration, list_in_pages
-from tests.api.protocols.s3.dialect_client import ALICE, BOB, ROOT, Dialect, MemoryDialect
-from tests.api.whole_cluster import running_cluster
+from tests.api.protocols.s3.dialect_client import ALICE, BOB, ROOT, MemoryDialect
 
 HEADER = "x-amz-bucket-region"
 
@@ -106,13 +105,3 @@ async def test_the_configured_region_is_returned_to_anonymous_callers() -> None:
 
 
 # ---- feature levels
-
-
-async def test_a_cluster_of_level_1_stores_no_region_and_names_the_command_that_helps() -> None:
-    async with running_cluster(level=1, chunkds=1) as cluster:
-        on = cluster.apps.operations
-        s3 = Dialect(cluster.apps.meta, on.buckets, on.listing)
-        refused = await s3.call("PUT", "/bucket", bucket_configuration("eu-west-1"))
-        assert (refused.status, refused.code) == (501, "NotImplemented")
-        assert "trilith level --raise" in (refused.tree.value("Message") or "")
-        assert (await s3.call("PUT", "/bucket", bucket_configuration("us-east-1"))).status == 200

@@ -131,13 +131,12 @@ async def test_one_response_lists_the_parts_of_several_metadata_pages(monkeypatc
             assert [numbers, page.value("MaxParts"), page.value("IsTruncated")] == expected
 
 
-@pytest.mark.parametrize("level", [6, 7])
-async def test_a_rule_keeps_over_a_hundred_versions_only_where_the_members_count_that_far(level):
+async def test_a_rule_can_keep_over_a_hundred_versions():
     rules = (
         b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><NoncurrentVersionExpiration>"
         b"<NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>365</NewerNoncurrentVersions>"
         b"</NoncurrentVersionExpiration></Rule></LifecycleConfiguration>"
     )
-    async with running_cluster(level=level, chunkds=1) as cluster:
+    async with running_cluster(chunkds=1) as cluster:
         response = await root_of(cluster)("PUT", "/default?lifecycle", rules, {"content-md5": md5(rules)})
-        assert (response.status == 200, b"level 7" in response.body) == (level == 7, level == 6)
+        assert response.status == 200

@@ -92,8 +92,21 @@ async def test_a_duplicate_entry_is_deleted_once(s3: LocalDialect) -> None:
     assert (markers[0], len(set(markers))) == (markers[2], 2)
 
 
+@pytest.fixture
+def single_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every batch too large for one command, so that each entry is committed separately."""
+    monkeypatch.setattr("api.core.operations.objects.DELETIONS_BYTES_MAX", 0)
+
+
+@pytest.fixture(params=["batches", "single commits"])
+def each_way(request: pytest.FixtureRequest) -> None:
+    if request.param == "single commits":
+        request.getfixturevalue("single_commits")
+
+
+@pytest.mark.usefixtures("single_commits")
 async def test_single_commits_delete_the_entries_of_one_key_in_order(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False, level=2) as s3:
+    async with running_dialect(tmp_path, disks=False) as s3:
         await s3.versioning()
         first = (await s3.put("key", "1")).headers["x-amz-version-id"]
         second = (await s3.put("key", "2")).headers["x-amz-version-id"]
@@ -105,13 +118,13 @@ async def test_single_commits_delete_the_entries_of_one_key_in_order(tmp_path: P
 
         s3.do.meta.before = note
         await delete(s3, document([entry("key", VersionId=second), entry("key"), entry("key", VersionId=first)]))
-        revisions = [command.which and command.which.revision for command in done if isinstance(command, DeleteObject)]
-        assert revisions == [int(second, 16), None, int(first, 16)]
+        ids = [command.which and command.which.version_id for command in done if isinstance(command, DeleteObject)]
+        assert ids == [second, None, first]
 
 
-@pytest.mark.parametrize("level", [2, 3])
-async def test_each_entry_can_have_conditions(tmp_path: Path, level: int) -> None:
-    async with running_dialect(tmp_path, disks=False, level=level) as s3:
+@pytest.mark.usefixtures("each_way")
+async def test_each_entry_can_have_conditions(tmp_path: Path) -> None:
+    async with running_dialect(tmp_path, disks=False) as s3:
         etag = (await s3.put("a", "a")).headers["etag"]
         for key in ("b", "c", "d"):
             await s3.put(key, key)
@@ -141,9 +154,10 @@ async def test_each_entry_can_have_conditions(tmp_path: Path, level: int) -> Non
         assert found.texts("Error", "Message")[0] == "At least one of the pre-conditions you specified did not hold"
 
 
+@pytest.mark.usefixtures("single_commits")
 async def test_single_commits_delete_1000_keys_with_limited_concurrency(tmp_path: Path) -> None:
     keys = [f"key-{number}&<" for number in range(1000)]
-    async with running_dialect(tmp_path, disks=False, level=2) as s3:
+    async with running_dialect(tmp_path, disks=False) as s3:
         await s3.put("key-7%26%3C", "x")
         running = most = 0
 
@@ -254,14 +268,14 @@ async def test_a_command_deletes_the_entries_of_one_key_in_order(s3: LocalDialec
     assert await versions_left(s3) == (["key"], ["key"])
 
 
-@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.usefixtures("each_way")
 @pytest.mark.parametrize("error", [Unavailable("Overloaded", "busy"), OutcomeUnknown("OutcomeUnknown", "lost")])
 @pytest.mark.exhaustive
 async def test_a_transient_error_fails_the_request_and_its_retry_deletes_each_entry_once(
-    tmp_path: Path, level: int, error: Exception
+    tmp_path: Path, error: Exception
 ) -> None:
     keys = [f"key-{number:03}" for number in range(300)]
-    async with running_dialect(tmp_path, disks=False, level=level) as s3:
+    async with running_dialect(tmp_path, disks=False) as s3:
         await s3.versioning()
 
         async def fail_at_the_end(command: Command | Query) -> None:
@@ -317,11 +331,12 @@ async def test_entries_that_are_too_large_for_one_command_are_deleted_one_by_one
 @pytest.mark.parametrize(
     ("commit_s", "code"), [(DEADLINE_EXTENSION_S_MAX / 20, ""), (DEADLINE_EXTENSION_S_MAX / 5, "SlowDown")]
 )
+@pytest.mark.usefixtures("single_commits")
 async def test_slow_single_commits_outlast_the_deadline_up_to_a_limit(
     tmp_path: Path, mock_clock: trio.testing.MockClock, commit_s: float, code: str
 ) -> None:
     mock_clock.rate = 1
-    async with running_dialect(tmp_path, disks=False, level=2) as s3:
+    async with running_dialect(tmp_path, disks=False) as s3:
         meta, commit = s3.do.meta, s3.do.meta.commit
 
         async def slow(command: Command, *, deadline: float, **options: object) -> object:

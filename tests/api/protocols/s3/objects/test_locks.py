@@ -4,8 +4,6 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import pytest
-
 from api.runtime.http.timestamps import parse_iso_ms
 from metaraft.protocol.locks import DAY_MS
 from tests.api.protocols.s3 import browser_forms
@@ -244,14 +242,11 @@ async def test_a_write_through_rest_that_asks_for_a_lock_by_the_headers_of_s3_st
         assert code(await root("GET", "/box/key")) == "NoSuchKey"
 
 
-@pytest.mark.parametrize("level", [1, 2])
-async def test_below_level_3_a_lock_is_refused_and_a_bypass_has_no_effect(level: int) -> None:
-    async with running_cluster(level=level, chunkds=0) as cluster:
+async def test_without_object_lock_a_retention_is_refused_and_a_bypass_has_no_effect() -> None:
+    async with running_cluster(chunkds=0) as cluster:
         root = root_of(cluster)
-        assert code(await root("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"})) != ""
         assert code(await root("PUT", "/box")) == ""
         await put(root, "/box?versioning", VERSIONING.format("Enabled"))
-        assert await put(root, "/box?object-lock", LOCK.format("")) != ""
         assert await put(root, "/box/key", headers=retained("COMPLIANCE")) == "InvalidRequest"
         one, other = [await version(root, key, {HELD: "OFF"}) for key in ("one", "other")]
         assert code(await root("DELETE", one, headers=BYPASS)) == ""

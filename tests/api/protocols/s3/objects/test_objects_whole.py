@@ -8,7 +8,7 @@ import trio
 
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.long_responses import SlowOperationResponder
-from tests.api.protocols.s3.local_dialect import Caller, crc32, md5
+from tests.api.protocols.s3.local_dialect import Caller, md5
 from tests.api.whole_cluster import WholeCluster, running_cluster
 
 MIB = 1024 * 1024
@@ -43,24 +43,6 @@ async def test_an_object_works_from_creation_to_deletion() -> None:
         assert deleted.texts("Deleted") == ["a", "b", "c"]
         assert (await s3.get("a")).headers["x-amz-delete-marker"] == "true"
         assert (await s3.get(f"a?versionId={stored.headers['x-amz-version-id']}")).body == BIG
-
-
-async def test_newer_checksums_need_a_higher_feature_level() -> None:
-    async with running_cluster(level=1) as cluster, calling(cluster) as s3:
-        for headers in ({"x-amz-checksum-crc32": crc32(b"hello")}, {"x-amz-checksum-md5": md5(b"hello")}):
-            await s3.put("known", b"hello", headers)
-        new = {"x-amz-checksum-xxhash3": "lVXoVVxi3P0="}
-        requested = {"x-amz-checksum-algorithm": "SHA512"}
-        for refused in (
-            await s3.call("PUT", "/bucket/new", b"hello", new),
-            await s3.call("POST", "/bucket/new?uploads", headers=requested),
-            await s3.call("PUT", "/bucket/new", headers={**requested, "x-amz-copy-source": "/bucket/known"}),
-        ):
-            assert (refused.status, refused.code) == (501, "NotImplemented")
-            assert "trilith level --raise" in (refused.tree.value("Message") or "")
-        assert (await s3.get("new")).code == "NoSuchKey"
-    async with running_cluster(level=2) as cluster, calling(cluster) as s3:
-        assert (await s3.put("new", b"hello", new)).headers["x-amz-checksum-xxhash3"] == "lVXoVVxi3P0="
 
 
 @pytest.mark.exhaustive

@@ -5,7 +5,7 @@ from urllib.parse import quote
 
 from api.client.s3_writes import tagging_document
 from api.core.operations.values import ObjectToCopy
-from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET
+from api.protocols.s3.formats.originals import ORIGINAL, QUIET
 from api.protocols.s3.protocol import xml
 from api.runtime.http.version_ids import normalize_for_idempotency_key, parse_version
 from metaraft.protocol.locks import Lock, Retention
@@ -15,7 +15,7 @@ from tests.api.protocols.s3.signed_client import Client, code
 from tests.api.steward.replication.sites import ENABLED
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
-OF_AWS, OF_LEVEL_4 = "3sL4kqtJlcpXroDTDmJ+rmSpXd3/IbrH", f"{5:016x}"
+OF_AWS, SHORT_ID = "3sL4kqtJlcpXroDTDmJ+rmSpXd3/IbrH", f"{5:016x}"
 
 
 @asynccontextmanager
@@ -37,11 +37,11 @@ async def test_a_given_id_works_in_each_request_and_no_copy_inherits_it():
         for _ in range(2):
             await s3("PUT", "/data/k", b"1", given(OF_AWS, "odd-tag") | KMS | {"x-amz-checksum-crc32": crc32(b"1")})
             await s3("DELETE", "/data/k", b"", given("null"))
-            await s3("PUT", "/data/k", b"2", given(OF_LEVEL_4) | {"if-none-match": "*"})
+            await s3("PUT", "/data/k", b"2", given(SHORT_ID) | {"if-none-match": "*"})
             assert (await s3("DELETE", "/data/k", b"", given(UUID))).headers["x-amz-version-id"] == UUID
-        assert code(await s3("PUT", "/data/k", b"3", given(OF_LEVEL_4))) == "VersionIdTaken"
+        assert code(await s3("PUT", "/data/k", b"3", given(SHORT_ID))) == "VersionIdTaken"
         page, ids = await listed(s3)
-        assert (ids, page.find("Version").value("LastModified")) == ([UUID, OF_LEVEL_4, "null", OF_AWS], DATE)
+        assert (ids, page.find("Version").value("LastModified")) == ([UUID, SHORT_ID, "null", OF_AWS], DATE)
         assert [one["version_id"] for one in (await s3.cluster.get("/buckets/data/versions")).json["versions"]] == ids
         target = f"/data/k?versionId={quote(OF_AWS, safe='')}"
         shown = (await s3("GET", target, b"", {"x-amz-checksum-mode": "ENABLED"})).headers
@@ -62,7 +62,7 @@ async def test_a_given_id_works_in_each_request_and_no_copy_inherits_it():
 
 async def test_a_listing_continues_after_a_given_id_even_if_that_version_is_deleted():
     async with versioned() as s3:
-        ids = [UUID, OF_LEVEL_4, f"{1:016x}" * 2, "x" * 16]
+        ids = [UUID, SHORT_ID, f"{1:016x}" * 2, "x" * 16]
         for one in reversed(ids):
             await s3("PUT", "/data/k", b"", given(one))
         assert (await listed(s3, f"&key-marker=k&version-id-marker={ids[1]}"))[1] == ids[2:]
@@ -99,23 +99,12 @@ async def test_bad_values_other_operations_and_unsigned_headers_are_refused():
         assert (await listed(s3))[1] == []
 
 
-async def test_a_cluster_of_level_4_refuses_and_keeps_its_form_of_ids():
-    async with versioned(level=4) as s3:
-        assert (await s3("HEAD", "/data", b"", {KEEPS_ORIGINALS: "?"})).headers[KEEPS_ORIGINALS] == "level"
-        for header in (given(UUID), {QUIET: "true"}):
-            refusal = await s3("PUT", "/data/k", b"", header)
-            assert (refusal.status, b"feature level 5" in refusal.body) == (501, True)
-        own = (await s3("PUT", "/data/k")).headers["x-amz-version-id"]
-        assert (await s3("DELETE", f"/data/k?versionId={own * 2}")).status == 204
-        assert (len(own), (await listed(s3))[1]) == (16, [own])
-
-
-def test_an_id_of_level_4_gives_the_idempotency_key_of_that_release():
-    assert normalize_for_idempotency_key(ObjectToCopy("b", "k", parse_version(OF_LEVEL_4))) == ObjectToCopy(
+def test_an_id_of_16_digits_counts_by_its_revision_in_an_idempotency_key():
+    assert normalize_for_idempotency_key(ObjectToCopy("b", "k", parse_version(SHORT_ID))) == ObjectToCopy(
         "b", "k", (5,)
     )
     assert normalize_for_idempotency_key(parse_version(UUID)) != normalize_for_idempotency_key(parse_version(OF_AWS))
 
 
-def test_a_retention_gives_the_idempotency_key_of_level_6():
+def test_a_retention_counts_by_its_mode_and_date_in_an_idempotency_key():
     assert normalize_for_idempotency_key(Lock(Retention("COMPLIANCE", 5))) == Lock(("COMPLIANCE", 5))

@@ -54,13 +54,6 @@ async def test_the_initiator_of_an_upload_may_list_its_parts_and_abort_it() -> N
             assert [answer.status for answer in answers] == statuses
 
 
-async def test_at_level_2_an_upload_has_no_initiator() -> None:
-    async with running_cluster(chunkds=0, level=2) as cluster:
-        ann = await user(cluster, "ann", WRITE)
-        target = f"/default/key?uploadId={await begin(ann)}"
-        assert [(await s3("DELETE", target)).status for s3 in (ann, root_of(cluster))] == [403, 204]
-
-
 async def test_an_anonymous_form_chooses_its_acl_in_a_bucket_whose_acl_lets_everybody_write() -> None:
     async with running_cluster(chunkds=0, s3=ACLS) as cluster:
         root = root_of(cluster)
