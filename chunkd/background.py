@@ -33,8 +33,6 @@ from cluster.rpc.server import Request, TransferStream
 READS_PER_TURN = 32
 """How many chunks of a batch are read in one time slice of the disk budget (0.2 s on a spinning disk)."""
 
-FILES_PER_TURN = 8
-"""How many chunks of a batch are written in one time slice of the disk budget, on a disk without packs."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -97,15 +95,11 @@ class BackgroundTransfers:
 
     async def _put_chunk_batch(
         self, chunks: Sequence[UnverifiedChunk], seen: int, until: float
-    ) -> list[TrilithError | None]:
-        errors: list[TrilithError | None] = []
-        per_turn = messages.BATCH_CHUNKS_MAX if self._store.packs.is_enabled else FILES_PER_TURN
+    ) -> Sequence[TrilithError | None]:
         try:
-            for some in batched(chunks, per_turn, strict=False):
-                errors += await self._threads.run_background(self._store.put_many, some, seen, until=until)
+            return await self._threads.run_background(self._store.put_many, chunks, seen, until=until) if chunks else []
         except Unavailable as error:
-            errors += [error] * (len(chunks) - len(errors))
-        return errors
+            return [error] * len(chunks)
 
     async def put(self, request: Request, stream: TransferStream, body: messages.PutRequest) -> None:
         """Handle a PUT with `background` set: receive and store a chunk within the disk's budget."""

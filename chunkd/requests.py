@@ -33,9 +33,9 @@ def chunk_names(request: Request, ids: tuple[bytes, ...]) -> list[ChunkName]:
     return [(space, chunk_id) for chunk_id in ids]
 
 
-def check_disk_id(node: ChunkdConfig, store: Store, expected: bytes | None) -> None:
+def check_disk_id(node: ChunkdConfig, store: Store, expected: bytes) -> None:
     """Check that the daemon has the disk that the caller expects. Raises Refused (WrongDisk) otherwise."""
-    if expected is not None and expected != store.disk_id:
+    if expected != store.disk_id:
         raise Refused(
             "WrongDisk", f"{node.name} has disk {store.disk_id.hex()}, but the request is for disk {expected.hex()}"
         )

@@ -73,7 +73,6 @@ class ChunkServer:
         self._transfers = Transfers(store, node, config, self._threads, self._background)
         self._verifier = Verifier(store, config.path(node.directory), config, self._threads)
         self._upkeep = StoreMaintenance(store, self._threads, self._background.close)
-        store.packs.record_feature_level(config.founding_level)
         self._under_replicated = UnderReplicatedChunks()
         self._under_replicated_flag = UnderReplicatedFlag(
             self._under_replicated, config.path(node.directory), store.health, self._threads
@@ -282,7 +281,6 @@ class ChunkServer:
     async def _handle_current_revision(self, request: Request) -> bytes:
         body = decode_request(request, messages.CurrentRevisionRequest)
         self._store.seen.set_current_revision(space_of(request), body.boot, body.revision)
-        self._store.packs.record_feature_level(body.level)
         return b""
 
     async def _handle_set_capacity(self, request: Request) -> bytes:

@@ -14,7 +14,7 @@ import trio
 from outcome import Error, Outcome
 
 from chunkd.protocol import messages
-from chunkd.protocol.budget_timeout import BEGIN_SHARE, budget_exhausted_error, partial_deadline
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, partial_deadline
 from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.chunk_format import (
     PIECE_BYTES,
@@ -43,7 +43,6 @@ from cluster.errors import (
     UNDECODABLE,
     Corrupt,
     OutcomeUnknown,
-    Refused,
     TrilithError,
     Unavailable,
     WireError,
@@ -128,7 +127,7 @@ class ChunkClient:
         # Size limit for chunk data sent inside an RPC call (not as a transfer), on the current connection.
         self._call_bytes_max = 0
         self._accepted_bytes_max = 0  # the largest PUT_SMALL that the daemon has accepted on this connection
-        self._accepts_shared_memory = False  # true if the daemon is local and has not rejected PUT_SHARED
+        self._accepts_shared_memory = False  # true if the current connection is local
         self._channel = Channel(
             dial, node.name, "chunkd", me, config.limits, config.timings, self._on_connection_change
         )
@@ -207,13 +206,10 @@ class ChunkClient:
             await self._wait_for_bandwidth("out", length, deadline)
         elif 0 < length <= self._call_bytes_max:
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view, uploads)
-            if (
-                await self._call_with_inline_data(Method.PUT_SMALL, small, length, deadline, trace_id, space)
-                is not None
-            ):
-                self._accepted_bytes_max = max(self._accepted_bytes_max, min(length, self._call_bytes_max))
-                self._hash_lists.add(chunk_id, length, hashes)
-                return
+            await self._call_with_inline_data(Method.PUT_SMALL, small, deadline, trace_id, space)
+            self._accepted_bytes_max = max(self._accepted_bytes_max, min(length, self._call_bytes_max))
+            self._hash_lists.add(chunk_id, length, hashes)
+            return
         elif file is not None and self._accepts_shared_memory:
             shared = self._shared_put_request(
                 ChunkToPut(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
@@ -285,7 +281,7 @@ class ChunkClient:
             self._pool.slots.release(caller)
             if isinstance(response, Error):
                 assert isinstance(response.error, TrilithError), "a call can only fail with a TrilithError"
-                on_end(response.error if file is None else self._translate_shared_put_error(response.error))
+                on_end(response.error)
             else:
                 self._hash_lists.add(chunk_id, length, hashes)
                 on_end(None)
@@ -304,14 +300,6 @@ class ChunkClient:
             new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *memory_range, new.cached
         )
 
-    def _translate_shared_put_error(self, error: TrilithError) -> TrilithError:
-        """Translate the error of a PUT_SHARED call. If the daemon's release lacks the method, stop using shared memory
-        and return FileNotTaken."""
-        if error.code != "NoSuchMethod":
-            return error
-        self._accepts_shared_memory = False
-        return Unavailable(FILE_NOT_TAKEN, error.message)
-
     async def _put_from_shared_memory(
         self, request: messages.SharedPutRequest, file: int, deadline: float, trace_id: str, space: int
     ) -> bool:
@@ -323,7 +311,7 @@ class ChunkClient:
                 return False
             await self._send(Method.PUT_SHARED, request, deadline, trace_id, space, file)
         except TrilithError as error:
-            if self._translate_shared_put_error(error).code != FILE_NOT_TAKEN:
+            if error.code != FILE_NOT_TAKEN:
                 raise
             return False
         finally:
@@ -331,24 +319,13 @@ class ChunkClient:
         return True
 
     async def _call_with_inline_data(
-        self, method: Method, body: msgspec.Struct, size: int, deadline: float, trace_id: str, space: int
-    ) -> bytes | None:
-        """Make a call that carries `size` bytes of chunk data, under the same limits as a transfer.
-
-        Returns the response, or None if the daemon's release does not support such a call and a transfer must be used.
-        """
+        self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
+    ) -> bytes:
+        """Make a call that carries chunk data, under the same limits as a transfer, and return the response."""
         caller = await self._pool.acquire_slot(deadline)
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
             return await self._send(method, body, deadline, trace_id, space)
-        except Refused as error:
-            if error.code == "NoSuchMethod":
-                self._call_bytes_max = 0
-            elif error.code == "BadRequest" and size > messages.LEGACY_CALL_BYTES_MAX:
-                self._call_bytes_max = min(self._call_bytes_max, messages.LEGACY_CALL_BYTES_MAX)
-            else:
-                raise
-            return None
         finally:
             self._pool.slots.release(caller)
 
@@ -425,12 +402,7 @@ class ChunkClient:
             return None
         known = self._hash_lists.get(chunk_id)
         request = messages.GetRequest(chunk_id, offset, length, known is None)
-        if (
-            body := await self._call_with_inline_data(
-                Method.GET_SMALL, request, stop - start, deadline, trace_id, space
-            )
-        ) is None:
-            return None
+        body = await self._call_with_inline_data(Method.GET_SMALL, request, deadline, trace_id, space)
         found = self._decode(body, messages.SmallGetResponse)
         chunk_length, hashes = self._verify_header(chunk_id, known, found, offset, offset + length)
         stop = min(stop, chunk_length)
@@ -465,10 +437,7 @@ class ChunkClient:
     async def fetch_chunk_batch(
         self, ids: Sequence[bytes], *, deadline: float, space: int = 1
     ) -> Sequence[VerifiedChunk | TrilithError]:
-        """Read a batch of entire chunks as background work. For each id, return the chunk or the error that it caused.
-
-        A daemon of an earlier release refuses the call (NoSuchMethod).
-        """
+        """Read a batch of entire chunks as background work. For each id, return the chunk or its error."""
         with idempotent_call():
             async with self._pool.open() as stream:
                 await self._send_request(
@@ -599,10 +568,7 @@ class ChunkClient:
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float) -> Bools:
         """Restore the deleted chunks whose bytes are still on the disk, and return for each id whether the chunk
-        exists.
-
-        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
-        """
+        exists."""
         return await self._call_for_per_chunk_results(
             Method.UNDELETE, messages.HasChunksRequest(tuple(ids), self.disk_id), deadline
         )
@@ -636,7 +602,7 @@ class ChunkClient:
         return await self._call_for_per_chunk_results(Method.DELETE, body, deadline)
 
     async def send_current_revision(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
-        """Send the daemon the current metadata revision and the feature level.
+        """Send the daemon the current metadata revision, and the feature level, which only release 0.5.0 needs.
 
         The revision must have been read after `status` returned this `boot` id, which changes at each start of the
         daemon. For garbage collection, it stands in for the revisions (`seen`) that writers sent with earlier puts,
@@ -655,18 +621,12 @@ class ChunkClient:
         return page.ids, page.more
 
     async def replica_files(self, ids: Sequence[bytes], *, deadline: float) -> tuple[ReplicaFile | None, ...]:
-        """Return the size and age of each replica, or None for a missing replica.
-
-        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
-        """
+        """Return the size and age of each replica, or None for a missing replica."""
         body = messages.FilesRequest(tuple(ids), self.disk_id)
         return (await self._call(Method.FILES, body, messages.ReplicaFiles, deadline)).files
 
     async def replica_positions(self, ids: Sequence[bytes], *, deadline: float) -> Sequence[tuple[int, int]] | None:
-        """Return keys that sort the replicas in the order of their hard drive, or None for another kind of drive.
-
-        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
-        """
+        """Return keys that sort the replicas in the order of their hard drive, or None for another kind of drive."""
         body = messages.FilesRequest(tuple(ids), self.disk_id)
         return (await self._call(Method.POSITIONS, body, messages.ReplicaPositions, deadline)).positions
 
@@ -685,23 +645,14 @@ class ChunkClient:
 
         Returns the error of each chunk or None, and does not raise.
         """
-        if len(ids) > 1:
-            try:
+        try:
+            if len(ids) > 1:
                 return await self._copy_batch(ids, source, seen, deadline)
-            except TrilithError as error:
-                if error.code != "NoSuchMethod":  # NoSuchMethod means that either daemon runs an earlier release
-                    return [error] * len(ids)
-        until = partial_deadline(deadline, BEGIN_SHARE)
-        errors: list[TrilithError | None] = []
-        for chunk_id in ids:
-            try:
+            for chunk_id in ids:
                 await self.copy_from(chunk_id, source, seen, deadline=deadline)
-                errors.append(None)
-            except TrilithError as error:
-                errors.append(error)
-            if trio.current_time() >= until:
-                break
-        return errors + [budget_exhausted_error()] * (len(ids) - len(errors))
+        except TrilithError as error:
+            return [error] * len(ids)
+        return [None] * len(ids)
 
     async def _copy_batch(
         self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
@@ -723,8 +674,7 @@ class ChunkClient:
     async def verify(self, ids: Sequence[bytes], *, deadline: float) -> tuple[Verdict, ...]:
         """Have the daemon verify replicas as throttled background work, and return `good`, `bad` or `missing` for each.
 
-        The daemon verifies only as many of the first ids as fit into one time slice. Raises Refused (NoSuchMethod) if
-        its release lacks this call.
+        The daemon verifies only as many of the first ids as fit into one time slice.
         """
         body = messages.VerifyRequest(tuple(ids), self.disk_id)
         found = (await self._call(Method.VERIFY, body, messages.Verdicts, deadline)).verdicts
@@ -746,19 +696,13 @@ class ChunkClient:
         self, ids: Sequence[bytes], *, spot_checks: Sequence[bytes] = (), deadline: float, space: int = 1
     ) -> None:
         """Report chunks that clients have read, so that the daemon verifies its replicas of them later. `ids` get the
-        routine verification, and `spot_checks` a cheaper one (`chunkd.verifier`).
-
-        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
-        """
+        routine verification, and `spot_checks` a cheaper one (`chunkd.verifier`)."""
         body = messages.ReadReport(tuple(ids), self.disk_id, tuple(spot_checks))
         await self._send(Method.NOTE_READ, body, deadline, "", space)
 
     async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         """Report under-replicated chunks, which the daemon need not store itself. `dropped` means that the caller had
-        to discard additional reports.
-
-        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
-        """
+        to discard additional reports."""
         await self._send(Method.NOTE_SHORT, messages.ReportUnderReplicatedRequest(tuple(ids), dropped), deadline)
 
     async def next_under_replicated(
@@ -784,24 +728,15 @@ class ChunkClient:
         return status
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
-        """Return the reports on background workers that the daemon has received from the processes that poll it.
-
-        A daemon of an earlier release refuses the call (NoSuchMethod).
-        """
+        """Return the reports on background workers that the daemon has received from the processes that poll it."""
         return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline)
 
     async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
-        """Exchange messages with other processes through the daemon's relay.
-
-        A daemon of an earlier release refuses the RELAY request (NoSuchMethod).
-        """
+        """Exchange messages with other processes through the daemon's relay."""
         return await self._call(Method.RELAY, request, messages.RelayPage, deadline)
 
     async def logs(self, wanted: bytes, *, deadline: float) -> bytes:
-        """Fetch logs from the daemon's host (see `cluster.rpc.logs.search_logs_as_json`).
-
-        A daemon of an earlier release refuses the call (NoSuchMethod).
-        """
+        """Fetch logs from the daemon's host (see `cluster.rpc.logs.search_logs_as_json`)."""
         return await self._channel.call(Method.LOGS, wanted, deadline=deadline)
 
     # ---- sending requests and decoding responses

@@ -17,8 +17,7 @@ too expensive for so few bytes. PUT_SHARED is a call that passes the client's sh
 `cluster.rpc.shared_memory`).
 
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
-`disk_id` is the disk that the caller expects: a daemon with another disk refuses the request (WrongDisk). Callers of an
-earlier version send None.
+`disk_id` is the disk that the caller expects: a daemon with another disk refuses the request (WrongDisk).
 """
 
 from enum import IntEnum
@@ -32,7 +31,7 @@ from cluster.volumes import Volume
 
 EAGER_BYTES_MAX = 256 * KIB
 """In a PUT, the bytes of a chunk up to this size follow the request immediately, without waiting for a response. Such
-PUTs come from repair and from earlier releases."""
+PUTs come from repair."""
 
 SEND_WITHOUT_WAITING_BYTES_MAX = 3 * MIB
 """A chunk up to this size is sent without waiting for the daemon to request it. That saves a round trip and a thread
@@ -44,8 +43,6 @@ PUT_PIECE_BYTES = 4 * MIB
 CALL_BYTES_MAX = 256 * KIB
 """Maximum bytes of chunk data in one call. The limit is low because other calls on the connection wait behind it."""
 
-LEGACY_CALL_BYTES_MAX = 128 * KIB
-"""The limit on chunk data per call in earlier releases. Their daemons refuse a larger call (BadRequest)."""
 
 IDS_MAX = 10_000
 """Maximum number of chunk ids in one call, which amounts to 320 KiB."""
@@ -110,16 +107,15 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     If `cached` is false, readers prefer another replica, so this replica need not stay in the page cache.
 
     If `is_sent` is true, the bytes follow without waiting for the `PutResponse`. The daemon may then store them first,
-    and respond that they are not needed. A daemon that ignores this field responds as usual, and drops bytes that it
-    does not need.
+    and respond that they are not needed.
     """
 
     chunk_id: ChunkId
     length: Count
     hashes: bytes
     seen: Revision
-    disk_id: bytes | None = None
-    as_file: bool = False  # ignored, like `file_offset` and `tail`; earlier releases set them to offer shared memory
+    disk_id: bytes
+    as_file: bool = False  # unused, like `file_offset` and `tail`; they keep the positions of the later fields
     cached: bool = True
     file_offset: Count = 0
     tail: bytes = b""
@@ -146,7 +142,7 @@ class GetRequest(msgspec.Struct, frozen=True, array_like=True):
     length: Count | None
     with_hashes: bool
     as_file: bool = False
-    ahead: ChunkIds = ()  # ignored; earlier releases request additional files here, but work without them
+    ahead: ChunkIds = ()  # unused; it keeps the position of `background`
     background: bool = False
 
 
@@ -201,7 +197,7 @@ class HasChunksRequest(msgspec.Struct, frozen=True, array_like=True):
     bytes are still on the disk."""
 
     ids: ChunkIds
-    disk_id: bytes | None = None
+    disk_id: bytes
 
 
 class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -210,7 +206,7 @@ class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
 
     ids: ChunkIds
     seen: Revision
-    disk_id: bytes | None = None
+    disk_id: bytes
 
 
 class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -266,7 +262,7 @@ class CopyRequest(msgspec.Struct, frozen=True, array_like=True):
     chunk_id: ChunkId
     source: str
     seen: Revision
-    disk_id: bytes | None = None
+    disk_id: bytes
     address: str = ""
 
 
@@ -310,7 +306,7 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 class ReadReport(VerifyRequest, frozen=True, array_like=True):
     """Reports chunks that clients have read, so that the daemon verifies its replicas later (NOTE_READ). `ids` get
-    the routine verification (`chunkd.verifier`). Daemons of earlier releases ignore `spot_checks`."""
+    the routine verification (`chunkd.verifier`)."""
 
     spot_checks: ChunkIds = ()
 
@@ -336,9 +332,12 @@ class Verdicts(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CurrentRevisionRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Sends a daemon the current metadata revision and the cluster's feature level. `boot` is an id that changes at
-    each start of the daemon. The sender got it from a status response before reading the revision, which proves that
-    the revision was read after that start."""
+    """Sends a daemon the current metadata revision. `boot` is an id that changes at each start of the daemon. The
+    sender got it from a status response before reading the revision, which proves that the revision was read after that
+    start.
+
+    `level` is the cluster's feature level. Only a daemon of release 0.5.0 reads it, to decide whether it writes packs.
+    """
 
     boot: bytes
     revision: Revision
@@ -464,8 +463,7 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     * `folders` maps the names of the daemon and the members to their folders, and the empty name to this host's cluster
       folder.
     * `stopped` lists the processes that shut down cleanly and have not restarted.
-    * `command` is the `trilith` command that runs the daemon's host. It is empty if the daemon's release does not
-      report it.
+    * `command` is the `trilith` command that runs the daemon's host.
     """
 
     apis: tuple[str, ...] = ()

@@ -20,7 +20,6 @@ from pathlib import Path
 from chunkd.protocol.chunk_format import chunk_mismatch_reason
 from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
-from chunkd.store.layout import LARGE_RECORDS_FORMAT, PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
 from chunkd.store.pack_format import (
     HDD_PACKED_BYTES_MAX,
@@ -40,13 +39,6 @@ from chunkd.store.saved_table import SavedPackTable, save_pack_table
 from chunkd.store.seen_revisions import ChunkName
 from cluster.errors import Corrupt, Refused, Unavailable
 
-PACKS_LEVEL = 4
-"""The feature level from which daemons write packs. Below this level, an operator can still downgrade to a release
-without packs."""
-
-LARGE_RECORDS_LEVEL = 7
-"""The feature level from which daemons on hard drives write large records."""
-
 LOADING_WAIT_S = 5.0
 """For this long after startup, calls wait for the pack table to load. A longer wait would occupy all threads."""
 
@@ -56,9 +48,9 @@ SAVE_SHARE = 1 / 16
 
 
 class Packs:
-    """Stores and reads the small chunks of one disk in pack files. All methods are thread-safe, and most of them block.
+    """Stores and reads the small chunks of one disk in pack files.
 
-    `is_enabled` says whether new small chunks are written to packs.
+    All methods are thread-safe, and most of them block. Only the first write of a pack changes the disk's format.
     """
 
     def __init__(
@@ -70,9 +62,6 @@ class Packs:
         self._disk = folder.disk
         self._layout = folder.layout
         self._is_on_hard_drive = is_on_hard_drive
-        version = read_format(self._layout.root).format
-        self.is_enabled = version >= PACKS_FORMAT
-        self._are_large_records_enabled = version >= LARGE_RECORDS_FORMAT
         saved = SavedPackTable(self._disk, self._layout)
         self.table.packs = {pack.id.number: pack for pack in saved.summary.packs}
         self.table.unlogged = {pack.id.number for pack in saved.summary.packs if pack.unlogged}
@@ -110,11 +99,6 @@ class Packs:
                 "Loading", "the chunk daemon is starting and still loading its chunk index", retry_after_s=1.0
             )
 
-    def record_feature_level(self, level: int) -> None:
-        """Record that the cluster has at least this feature level, and enable packs if the level allows them."""
-        self.is_enabled |= level >= PACKS_LEVEL
-        self._are_large_records_enabled |= level >= LARGE_RECORDS_LEVEL
-
     def should_pack_chunk(self, name: ChunkName, length: int, *, is_in_memory: bool = True) -> bool:
         """Return whether a put stores this chunk in a pack.
 
@@ -122,8 +106,8 @@ class Packs:
         record always goes to a pack, because only a new record replaces a corrupt one.
         """
         if length <= PACKED_BYTES_MAX:
-            return self.is_enabled
-        if length > HDD_PACKED_BYTES_MAX or not self._are_large_records_enabled:
+            return True
+        if length > HDD_PACKED_BYTES_MAX:
             return False
         return (is_in_memory and self._is_on_hard_drive()) or self.table.find(name) is not None
 

@@ -50,6 +50,13 @@ def make_config(root: Path, *, nodes: int = 1, limits: Limits | None = None, zon
     )
 
 
+def use_packs(store: Store, packs: bool = True) -> None:
+    """Without `packs`, each new chunk gets a file, as large chunks do and as the small chunks on old disks have."""
+    vars(store.packs).pop("should_pack_chunk", None)
+    if not packs:
+        store.packs.should_pack_chunk = lambda *_, **__: False
+
+
 def open_disk(
     root: Path,
     disk: Disk | None = None,
@@ -73,7 +80,7 @@ def open_disk(
         disk=disk,
         wall=wall,
     )
-    store.packs.is_enabled |= packs
+    use_packs(store, packs or (root / name / "packs").exists())
     if loaded:
         store.wait_until_chunks_listed()
     return store
@@ -111,11 +118,12 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
 
 @asynccontextmanager
 async def daemon(
-    config: Config, disk: Disk | None = None, *, number: int = 1
+    config: Config, disk: Disk | None = None, *, number: int = 1, packs: bool = False
 ) -> AsyncGenerator[tuple[ChunkClient, Store]]:
     """A running daemon over its real socket, and a connected client."""
     node = config.chunkd[number - 1]
     with node_store(config, node, disk) as store:
+        use_packs(store, packs or (config.path(node.directory) / "packs").exists())
         async with trio.open_nursery() as nursery:
             server = ChunkServer(store, node, config, NodeIdentity(config.cluster_id, node.name))
             await nursery.start(server.run)

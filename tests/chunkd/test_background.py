@@ -4,7 +4,6 @@ import pytest
 import trio
 
 from chunkd import server
-from chunkd.background import BackgroundTransfers
 from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
 from chunkd.protocol.host_ceiling import HostBandwidthLimiter
 from chunkd.protocol.messages import BATCH_BYTES_MAX, EAGER_BYTES_MAX
@@ -41,12 +40,7 @@ async def read_in_background(client, chunk_id, offset, length):
         return b"".join([bytes(piece) async for piece in pieces])
 
 
-@pytest.mark.parametrize("unknown", ["copy_from", "copy_many", "get_many"], ids=["batch", "old target", "old source"])
-async def test_each_chunk_of_a_batch_has_its_own_result(tmp_path, monkeypatch, unknown):
-    async def refuse(*_):
-        raise Refused("NoSuchMethod", "of an earlier release")
-
-    monkeypatch.setattr(BackgroundTransfers, unknown, refuse)
+async def test_each_chunk_of_a_batch_has_its_own_result(tmp_path):
     config = make_config(tmp_path, nodes=2)
     contents = [random_bytes(size) for size in (1, EAGER_BYTES_MAX + 1, 70_000)]
     async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
@@ -125,15 +119,14 @@ async def test_bytes_between_hosts_count_at_both_ends(tmp_path, monkeypatch):
         assert sorted(passed) == [(size, direction) for size in (1, 3, 4, 5) for direction in ("in", "out")]
 
 
-@pytest.mark.parametrize(("has_packs", "turns"), [(True, [9]), (False, [8, 1])])
-async def test_a_batch_is_written_in_one_turn_unless_each_chunk_needs_a_file(tmp_path, monkeypatch, has_packs, turns):
+async def test_a_batch_is_written_in_one_turn(tmp_path, monkeypatch):
     config = make_config(tmp_path, nodes=2)
-    async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
-        store.packs.is_enabled, put_many, found = has_packs, store.put_many, []
+    async with daemon(config) as (source, _), daemon(config, number=2, packs=True) as (target, store):
+        put_many, found = store.put_many, []
         monkeypatch.setattr(store, "put_many", lambda some, seen: found.append(len(some)) or put_many(some, seen))
         ids = [await put(source, bytes([number])) for number in range(9)]
         assert await target.copy_many(ids, source, 1, deadline=soon()) == [None] * 9
-        assert (found, store.count) == (turns, 9)
+        assert (found, store.count) == ([9], 9)
 
 
 async def test_background_puts_that_wait_together_share_a_write_and_fail_separately(tmp_path, monkeypatch, budgets):

@@ -49,7 +49,7 @@ class OnDrive:
                     await nursery.start(self.client.run)
                     with trio.fail_after(TIMEOUT_S):
                         await self.client.wait_connected()
-                    await self.client.send_current_revision((await self.status()).boot, 1, 4, deadline=soon())
+                    await self.client.send_current_revision((await self.status()).boot, 1, deadline=soon())
                     yield self.client
                     nursery.cancel_scope.cancel()
             finally:

@@ -11,7 +11,6 @@ from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, compute_id_an
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX, Method
 from chunkd.protocol.pieces import PassedFileSource
-from chunkd.transfers import Transfers
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Refused
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
@@ -140,14 +139,9 @@ async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
         assert store.count == 4
 
 
-def unknown_method(*_: object) -> None:
-    raise Refused("NoSuchMethod", "as in an earlier release")
-
-
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        pytest.param(Transfers, "put_shared_nowait", unknown_method, id="earlier release"),
         pytest.param(Connection, "accept_file_descriptors", lambda _: None, id="lost file"),
         pytest.param(SendQueue, "try_send_with_descriptor", lambda *_: False, id="full socket"),
         pytest.param(
@@ -168,18 +162,6 @@ async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
         chunk_id = await put_shared(client, data)
         assert sum(sent) == CHUNK_BYTES
         assert await get(client, chunk_id, 0, CHUNK_BYTES) == data
-
-
-async def test_an_earlier_release_that_offers_its_memory_is_asked_for_the_bytes(tmp_path: Path) -> None:
-    chunk_id, hashes = compute_id_and_hashes(data := random_bytes(PIECE_BYTES))
-    offer = msgspec.msgpack.encode([chunk_id, len(data), hashes, 1, None, True, True, 0, b"", False, False])
-    async with daemon(make_config(tmp_path)) as (client, _):
-        async with client._pool.open() as stream:
-            await stream.send_request(Method.PUT, offer, remaining_s=30)
-            assert msgspec.msgpack.decode(await stream.receive_response()) == [True]
-            await stream.send_raw(data)
-            await stream.receive_response()
-        assert await get(client, chunk_id, 0, len(data)) == data
 
 
 async def test_files_that_no_request_takes_end_the_connection_and_are_closed(

@@ -56,7 +56,9 @@ async def test_the_source_of_a_copy_proves_its_name(tmp_path: Path, name: str, w
         chunk_id = await put(first, b"data")
         await put(third, b"data")
         async with daemon(config, number=2) as (second, _):
-            body = msgspec.msgpack.encode(messages.CopyRequest(chunk_id, name, 1, None, places.get(where, where)))
+            body = msgspec.msgpack.encode(
+                messages.CopyRequest(chunk_id, name, 1, second.disk_id, places.get(where, where))
+            )
             me = NodeIdentity(config.cluster_id, "tester")
             channel = Channel(second.address, "n2", "chunkd", me, config.limits, config.timings)
             async with trio.open_nursery() as nursery:

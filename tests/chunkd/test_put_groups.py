@@ -12,7 +12,7 @@ from cluster.limits import MIB, Limits
 from cluster.rpc.shared_memory import SharedMemory
 from tests.api.chunk_daemons import GatedFiles
 from tests.chunkd.chunk_files import as_chunk
-from tests.chunkd.daemon import daemon, make_config, soon
+from tests.chunkd.daemon import daemon, make_config, soon, use_packs
 from tests.disk import FaultyDisk
 from tests.seeded import random_bytes
 
@@ -30,7 +30,8 @@ async def put_wrong_bytes(client):
 async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkeypatch):
     monkeypatch.setattr(put_groups, "WAIT_S", 40.0)  # longer than the deadline of a put
     async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
-        await client.send_current_revision(store.seen.boot, 1, 4, deadline=soon())
+        use_packs(store)
+        await client.send_current_revision(store.seen.boot, 1, deadline=soon())
         for uploads in (0, 1, 2):
             await put(client, uploads)
         disk.calls.clear()
@@ -48,7 +49,7 @@ async def test_all_uploads_share_a_sync_on_a_hard_drive(tmp_path, monkeypatch):
     monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: True)
     monkeypatch.setattr(put_groups, "HDD_WAIT_S", 40.0)
     async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
-        store.packs.record_feature_level(4)
+        use_packs(store)
         await put(client, 1)
         disk.calls.clear()
         async with trio.open_nursery() as nursery:
@@ -114,7 +115,7 @@ async def test_a_group_of_files_that_fails_at_its_second_file_shows_no_chunk(tmp
 
 async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
     async with daemon(make_config(tmp_path)) as (client, store):
-        store.packs.record_feature_level(4)
+        use_packs(store)
         await put(client, 16)
         assert (await client.status(deadline=soon())).packs.chunks == 1
 
@@ -122,7 +123,7 @@ async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
 async def test_puts_wait_for_a_thread_up_to_the_limit_of_transfers(tmp_path, monkeypatch):
     monkeypatch.setattr(threads, "WRITE_THREADS", 1)
     async with daemon(make_config(tmp_path, limits=Limits(transfers_max=2)), disk := GatedFiles()) as (client, store):
-        store.packs.record_feature_level(4)
+        use_packs(store)
         disk.gate.clear()
         async with trio.open_nursery() as nursery:
             try:
@@ -140,7 +141,7 @@ async def test_puts_wait_for_a_thread_up_to_the_limit_of_transfers(tmp_path, mon
 
 async def test_a_defect_fails_its_group_and_no_later_put(tmp_path, monkeypatch):
     async with daemon(make_config(tmp_path)) as (client, store):
-        store.packs.record_feature_level(4)
+        use_packs(store)
         with monkeypatch.context() as patch:
             patch.setattr(store, "put_many", lambda *_: 1 / 0)
             with pytest.raises(Unavailable, match="writing a group of chunks failed"):

@@ -75,7 +75,7 @@ async def test_a_malformed_transfer_is_refused(tmp_path: Path, method: Method, b
 async def test_a_length_out_of_range_is_refused_before_space_is_reserved(tmp_path: Path, length: int) -> None:
     async with daemon(make_config(tmp_path)) as (client, store):
         async with client._pool.open() as stream:
-            body = messages.PutRequest(bytes(32), length, b"", 1)
+            body = messages.PutRequest(bytes(32), length, b"", 1, client.disk_id)
             await stream.send_request(Method.PUT, msgspec.msgpack.encode(body), remaining_s=10)
             with pytest.raises(Refused) as raised:
                 await stream.receive_response()

@@ -28,36 +28,6 @@ async def test_a_small_chunk_needs_no_connection_of_its_own(tmp_path: Path, size
         assert bool(client._pool._idle) == (size > CALL_BYTES_MAX)
 
 
-async def test_a_daemon_of_an_earlier_version_is_asked_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = []
-
-    async def unknown(_transfers: Transfers, request: object) -> bytes:
-        calls.append(request)
-        raise Refused("NoSuchMethod", "chunkd has no such method")
-
-    monkeypatch.setattr(Transfers, "put_small", unknown)
-    monkeypatch.setattr(Transfers, "get_small", unknown)
-    async with daemon(make_config(tmp_path)) as (client, _):
-        for data in (b"one", b"two"):
-            assert await get(client, await put(client, data), 0, 3) == data
-    assert len(calls) == 1
-
-
-async def test_a_daemon_that_takes_only_shorter_calls_gets_the_longer_ones_as_transfers(tmp_path, monkeypatch):
-    sizes = []
-
-    def check_small(size):
-        sizes.append(size)
-        if size > messages.LEGACY_CALL_BYTES_MAX:
-            raise Refused("BadRequest", "too many bytes for a call")
-
-    monkeypatch.setattr("chunkd.transfers._check_call_size", check_small)
-    async with daemon(make_config(tmp_path)) as (client, _):
-        for data in map(random_bytes, (200_000, 200_001, 5000)):
-            assert await get(client, await put(client, data), 0, len(data)) == data
-    assert set(sizes) == {200_000, 5000}
-
-
 async def test_the_bytes_before_a_corrupt_block_are_returned(tmp_path: Path) -> None:
     data, found = random_bytes(2 * BLOCK_BYTES), bytearray()
     async with daemon(make_config(tmp_path)) as (client, _):

@@ -22,12 +22,10 @@ from chaos.bench.large.build import build_cluster
 from chaos.bench.minio.stores import BUCKET, TRILITH
 from chaos.harness.memory_groups import evict_file_from_page_cache, memory_group
 from chaos.harness.programs import run_program
-from chunkd.store.packs import PACKS_LEVEL
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.rows.schema import LEVEL
 from metaraft.storage.member_folder import store_directory
 
 _SEQUENTIAL_BYTES_PER_S = 180e6  # as in `emulator.c`
@@ -91,10 +89,10 @@ async def _measure_database_copy(step: str, folder: Path, setup: Setup) -> Upkee
         return _beside_sequential_read(_measure_cold_command(rig, *_STEP, step, file.parent, config.cluster_id), size)
 
 
-async def _measure_scrub(level: int, folder: Path, setup: Setup) -> UpkeepCost:
+async def _measure_scrub(folder: Path, setup: Setup) -> UpkeepCost:
     with _rig_without_server(folder, setup) as rig:
         with rig.without_delays():
-            _run_in_group(rig, *_STEP, "fill", disk := rig.drives[0].folder / "disk", str(level))
+            _run_in_group(rig, *_STEP, "fill", disk := rig.drives[0].folder / "disk")
         return _beside_sequential_read(_measure_scrub_of_open_disk(rig, disk), upkeep_steps.SCRUBBED_CHUNKS * MIB)
 
 
@@ -175,8 +173,7 @@ async def _evict_caches_between_passes(rig: Rig) -> None:
 ROWS: dict[str, Callable[[Path, Setup], Awaitable[UpkeepCost]]] = {
     "database": partial(_measure_database_copy, "copy"),
     "database_verified": partial(_measure_database_copy, "copy-and-verify"),
-    "scrub1M": partial(_measure_scrub, LEVEL),
-    "scrub1M_files": partial(_measure_scrub, PACKS_LEVEL),
+    "scrub1M": _measure_scrub,
     "backup64k": partial(_measure_full_backup, Stock("64k", 64 * KIB, 5000)),
     "backup1M": partial(_measure_full_backup, Stock("1M", MIB, 800)),
     "backup16M": partial(_measure_full_backup, Stock("16M", 16 * MIB, 50)),

@@ -44,14 +44,13 @@ def _open_disk(folder: Path) -> Store:
     return store
 
 
-def _fill_disk(folder: Path, level: int) -> None:
+def _fill_disk(folder: Path) -> None:
     def put(_number: int) -> None:
         chunk_id, hashes = compute_id_and_hashes(data := os.urandom(MIB))
         store.put((DEFAULT_SPACE, chunk_id), memoryview(data), hashes, 1)
 
     format_disk(folder, _ID, _ID)
     with closing(_open_disk(folder)) as store, ThreadPoolExecutor(4) as writers:
-        store.packs.record_feature_level(level)
         list(writers.map(put, range(SCRUBBED_CHUNKS)))
 
 
@@ -77,7 +76,7 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["copy" | "copy-and-verify" as _step, _folder, _cluster_id]:
             trio.run(lambda: _copy_database(Path(_folder), _cluster_id, verifies=_step != "copy"))
-        case ["fill", _folder, _level]:
-            _fill_disk(Path(_folder), int(_level))
+        case ["fill", _folder]:
+            _fill_disk(Path(_folder))
         case ["scrub", _folder]:
             _scrub_disk(Path(_folder))

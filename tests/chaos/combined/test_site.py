@@ -10,7 +10,6 @@ import trio
 from chaos.combined.corruption import CORRUPTIONS, corrupt_replica
 from chaos.combined.site import ClusterUnderTest
 from chunkd.store.contents import list_replicas
-from metaraft.rows.schema import LEVEL
 from tests.chunkd.chunk_files import put
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk
@@ -51,7 +50,6 @@ def test_a_corrupted_replica_counts_until_it_is_noticed_and_harms_no_other(kind,
     config = make_config(tmp_path)
     disk, found = config.path(config.chunkd[0].directory), site()
     with node_store(config, config.chunkd[0], SparseDisk()) as store:
-        store.packs.record_feature_level(LEVEL)
         for seed in range(50):
             put(store, Random(seed).randbytes(size))
         hit = 0

@@ -105,7 +105,6 @@ class Run:
 
     def start(self):
         self.store = open_disk(self.root, self.disk, packs=True, wall=lambda: self.now)
-        self.store.packs.record_feature_level(packs.LARGE_RECORDS_LEVEL)
         set_revision(self.store, 1)
         listed = self.listed(self.store)
         assert listed >= self.stored

@@ -91,11 +91,10 @@ def refuse(*_arguments):
 # ---- puts
 
 
-def test_packs_begin_at_level_4_and_old_files_stay(packed, tmp_path):
-    store = packed.start(packs=False)
-    store.packs.record_feature_level(3)
+def test_only_the_first_pack_changes_the_format_and_old_files_stay(packed, tmp_path):
+    packed.start(packs=False)
     old = packed.fill(10)
-    store.packs.record_feature_level(4)
+    store = packed.start()
     put(store, packed.data[old[0]])
     assert (read_format(tmp_path / "disk").format, packed.files()) == (1, [])
     new = packed.fill(10)
@@ -560,17 +559,17 @@ def test_puts_while_the_table_is_saved_are_found(packed, monkeypatch):
 
 @pytest.fixture
 def start_on(packed, monkeypatch):
-    def start(*, spins, level=7):
+    def start(*, spins):
         monkeypatch.setattr("chunkd.store.store.is_on_spinning_drive", lambda _: spins)
-        packed.start(timings=NO_TRASH).packs.record_feature_level(level)
+        packed.start(timings=NO_TRASH)
         return packed.store
 
     return start
 
 
-@pytest.mark.parametrize(("spins", "level", "version"), [(True, 7, 3), (True, 6, 2), (False, 7, 2), (None, 7, 2)])
-def test_only_a_hard_drive_packs_photos_and_only_from_level_7(packed, start_on, tmp_path, spins, level, version):
-    store = start_on(spins=spins, level=level)
+@pytest.mark.parametrize(("spins", "version"), [(True, 3), (False, 2), (None, 2)])
+def test_only_a_hard_drive_packs_photos(packed, start_on, tmp_path, spins, version):
+    store = start_on(spins=spins)
     small, photos = packed.fill(1), packed.fill(2, HDD_PACKED_BYTES_MAX, batch=2)
     video = packed.fill(1, HDD_PACKED_BYTES_MAX + 1)
     files = [name for name in photos + video if file_of(tmp_path, name).exists()]

@@ -15,7 +15,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import clear_no_erase_markers, set_no_erase_marker
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
-from tests.chunkd.daemon import CLUSTER, open_disk
+from tests.chunkd.daemon import CLUSTER, open_disk, use_packs
 from tests.disk import FaultyDisk
 from tests.seeded import random_bytes
 
@@ -123,7 +123,7 @@ def test_a_repaired_replica_is_not_bad_again_if_its_file_in_quarantine_returns(t
     assert store.verify_and_quarantine(name) == "bad"
     (file,) = tmp_path.glob("disk/quarantine/*")
     damaged = file.read_bytes()
-    store.packs.is_enabled = packs
+    use_packs(store, packs)
     put(store, data)
     store.close()
     file.write_bytes(damaged)

@@ -14,7 +14,6 @@ from api.runtime.http.ranges import Span
 from chunkd.protocol import cached_files
 from chunkd.protocol.cached_files import CachedFiles, folder_for_cached_reads
 from chunkd.protocol.hash_lists import HashListCache
-from chunkd.store.packs import PACKS_LEVEL
 from chunkd.transfers import Transfers
 from cluster.disk import Disk
 from cluster.errors import Corrupt
@@ -48,8 +47,6 @@ def asked(monkeypatch):
 async def stored(root, size=SIZE):
     async with running_daemons(root, slow_replica_s=600) as w:
         await until(lambda: all(one.cached_files for one in w.clients))
-        for store in w.stores.values():
-            store.packs.record_feature_level(PACKS_LEVEL)
         w.nodes.candidate_daemons_for_read = lambda holders, _cached_at=None: [
             one for one in w.clients if one.disk_id in holders
         ]

@@ -36,8 +36,6 @@ def damage(replica):
 @pytest.mark.parametrize(("size", "is_packed"), [(5 * KIB, True), (300 * KIB, False)])
 async def test_each_replica_is_at_the_shown_file_and_offset_and_damage_there_is_found(tmp_path, size, is_packed):
     async with running_operations(tmp_path) as o:
-        for store in o.disks.stores.values():
-            store.packs.is_enabled = True
         await o.put("other", random_bytes(6 * KIB))
         await o.put("k", data := random_bytes(size))
         await settled(o)

@@ -59,12 +59,9 @@ async def test_a_write_through_shared_memory_starts_no_task(tmp_path):
         assert await w.fetch(found) == data
 
 
-@pytest.mark.parametrize("code", ["NoSuchMethod", "FileNotTaken"])
-async def test_daemons_that_take_no_shared_memory_get_the_bytes_and_do_not_count_as_failing(
-    tmp_path, monkeypatch, code
-):
+async def test_daemons_that_take_no_shared_memory_get_the_bytes_and_do_not_count_as_failing(tmp_path, monkeypatch):
     def refuse(*_):
-        raise Unavailable(code, "not here")
+        raise Unavailable("FileNotTaken", "not here")
 
     monkeypatch.setattr(Transfers, "put_shared_nowait", refuse)
     async with with_one_object(tmp_path) as (w, _, _):

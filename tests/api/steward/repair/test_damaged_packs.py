@@ -27,7 +27,6 @@ async def fill(o):
     """Returns the contents by key, and the first disk's pack. That has two batches, so records share blocks."""
     contents = {str(size): random_bytes(size) for size in SIZES}
     disk, chunks = o.disks.config.path("n1"), [*map(as_chunk, contents.values())]
-    await until(lambda: OPEN_STORES[disk].packs.is_enabled)
     for batch in (chunks[:4], chunks[4:]):
         assert not any(OPEN_STORES[disk].put_many(batch, 1))
     for key, data in contents.items():
