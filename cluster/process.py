@@ -202,29 +202,14 @@ def write_pid(file: Path, pid: int) -> None:
 def read_pid(file: Path) -> int | None:
     """Return the pid in a pid file, or None if that process has exited or the file was copied from another folder."""
     try:
-        content = file.read_text()
-        if " " not in content:  # older releases wrote the start time into the pid file itself
-            pid, content = content.strip(), _start_time_file(file).read_text()
-            # The pid file and its companion file disagree, because they are being rewritten.
-            if content.split()[:1] != [pid]:
-                return None
-        words = content.split()
-        number, since = map(int, words[:2])
-        if process_start_time(number) != since:
-            return None
-        is_own = words[2] == folder_identity(file.parent) if words[2:] else not _process_uses_other_folder(number, file)
+        pid, (recorded, since, folder) = int(file.read_text()), _start_time_file(file).read_text().split()
+        # The two files name different processes while they are being rewritten.
+        is_own = (
+            pid == int(recorded) and process_start_time(pid) == int(since) and folder == folder_identity(file.parent)
+        )
     except FileNotFoundError, ValueError:
         return None
-    return number if is_own else None
-
-
-def _process_uses_other_folder(pid: int, file: Path) -> bool:
-    """Return whether a process of an older release has its log open in another folder than this pid file's."""
-    for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
-        with contextlib.suppress(OSError):
-            if (log := descriptor.readlink()).name == f"{file.stem}.log":
-                return not log.parent.samefile(file.parent)
-    return False
+    return pid if is_own else None
 
 
 def remove_pid(file: Path) -> None:

@@ -13,10 +13,10 @@ from cluster.linux import report_blocked_syscalls_as_enosys
 
 
 def portable_up_command(spec: HostSpec) -> list[str]:
-    """Return the `trilith up` command line that starts this existing host again, in any release.
+    """Return the `trilith up` command line that starts this existing host again.
 
-    Release 0.3 and earlier lack this module, so the supervisor executes this command line after another release has
-    been installed.
+    The supervisor executes this command line after another release has been installed, because that release may encode
+    a `HostSpec` differently.
     """
     values = {
         "s3-listen": spec.listen,

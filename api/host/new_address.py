@@ -30,7 +30,6 @@ from cluster.rpc.sockets import dial
 from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.members.resize import commit_member_address
 from metaraft.protocol.addresses import dial_address, load_cached_membership
-from metaraft.raft.membership import RESIZE_LEVEL
 
 _RETRY_S = 1.0
 
@@ -55,10 +54,6 @@ def record_address_change(config: Config, new: str | None, peers: tuple[str, ...
             "this cluster runs on one machine, and needs no address. To let other hosts join, start it without this "
             f"option, and run `{trilith_executable()} host add --address {new or 'ADDRESS'} --dir "
             f"{shlex.quote(config.home)}`",
-        )
-    if config.founding_level < RESIZE_LEVEL and not own_peer_check(config).current_registry().revision:
-        raise Refused(
-            "LevelTooLow", f"changing an address requires feature level {RESIZE_LEVEL} or higher; see `trilith level`"
         )
     for peer in peers:
         try:

@@ -55,11 +55,6 @@ class RestartWaiter:
                 f"the change is not yet in use by {', '.join(sorted(found.unsupervised))}: restart them yourself, "
                 "because `trilith up` did not start them"
             )
-        if earlier := sorted(self._running - found.settings_checked_at.keys()):
-            print_message(
-                f"the change was not confirmed by {', '.join(earlier)}, because earlier releases do not report their "
-                "restarts"
-            )
 
     async def _poll_until_settings_applied(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkerStates:
         began = trio.current_time()
@@ -86,7 +81,7 @@ class RestartWaiter:
 def _is_done_restarting(found: ClusterWorkerStates, name: str, changed_at: float) -> bool:
     """Return whether there is no need to wait for a process any longer.
 
-    That is the case if the process is serving, and either uses the change or cannot restart or report automatically.
+    That is the case if the process is serving, and either uses the change or cannot restart automatically.
     """
-    is_current = found.settings_checked_at.get(name, changed_at) >= changed_at
+    is_current = found.settings_checked_at.get(name, 0.0) >= changed_at
     return found.phases.get(name) == "serving" and (is_current or name in found.unsupervised)

@@ -39,10 +39,10 @@ _POLL_S = 0.2
 class ChangePublisher:
     """Publishes a command's changes of shared settings and keys to all hosts.
 
-    The constructor first brings this host's files up to date. Below feature level 3 the changes stay on this host, and
-    `is_shared` is false. With `needs_all`, they also stay here until all hosts have registered their keys. If there is
-    no leader, this host shares the changes later; with `needs_all`, the constructor raises Unavailable instead.
-    `late_hosts` lists the hosts that lack the last change.
+    The constructor first brings this host's files up to date. Without TCP addresses the changes stay on this host,
+    and `is_shared` is false. With `needs_all`, they also stay here until all hosts have registered their keys. If
+    there is no leader, this host shares the changes later; with `needs_all`, the constructor raises Unavailable
+    instead. `late_hosts` lists the hosts that lack the last change.
     """
 
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
@@ -130,7 +130,6 @@ class ChangePublisher:
 
     async def _sync_from_cluster(self, meta: MetaClient, _nodes: Nodes, *, needs_all: bool) -> None:
         config, until = self._config, trio.current_time() + HOSTS_TIMEOUT_S
-        self._not_shared_reason = "the cluster is below feature level 3"
         while (synced := await read_sync_state(config, meta)) is not None:
             recipient = own_decryption_key(config)
             if decrypt_shared_items(synced, recipient) is not None and (synced.registry.enforced or not needs_all):

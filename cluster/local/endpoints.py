@@ -14,7 +14,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import start_command
 from cluster.local.waiting import describe_autojoin_wait
-from cluster.work_folder import folder_identity, has_running_supervisor, work_folder_if_running
+from cluster.work_folder import folder_identity, work_folder_if_running
 
 ENDPOINTS_FILE = "endpoints.json"
 
@@ -53,13 +53,10 @@ def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
 
 def is_copied_folder(directory: Path) -> bool:
     """Return whether the folder is a copy of a running cluster's folder, judging by the folder path in its
-    `endpoints.json`.
-
-    Older releases do not record the path in that file, so for them this checks the supervisor's lock instead.
-    """
+    `endpoints.json`."""
     with suppress(OSError, ValueError, msgspec.DecodeError):
         values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
-        return values.get("folder") != folder_identity(directory) and not has_running_supervisor(directory)
+        return values.get("folder") != folder_identity(directory)
     return False
 
 

@@ -63,8 +63,8 @@ class HostLog(msgspec.Struct):
     """The result of a log search on one host, with the oldest line first.
 
     `more` is set if older lines match too. `ends` has the size of each log, and `unreadable` has the error of each log
-    that could not be read. `audit` confirms that the audit log was searched, because earlier releases ignore that
-    option.
+    that could not be read. `audit` confirms that the audit log was searched, which the status of release 0.5.0
+    checks.
     """
 
     lines: list[LogLine] = []

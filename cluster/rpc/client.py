@@ -284,7 +284,6 @@ class _Session:
     def __init__(self, connection: Connection, peer: str, limits: Limits, timings: Timings) -> None:
         self.peer = peer
         self.limits = limits
-        self.trace_contexts = connection.trace_contexts
         self.queue = SendQueue(connection, limits.rpc_send_queue_bytes_max, timings.transfer_idle_s)
         connection.set_tls_record_timeout(timings.transfer_idle_s)
         self.calls: dict[int, Call] = {}
@@ -386,8 +385,7 @@ class Call:
             raise refused
         self._request_id = request_id = session.next_request_id()
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
-        if session.trace_contexts:
-            frame = with_trace_context(frame, trace)
+        frame = with_trace_context(frame, trace)
         if file is not None:
             if not session.queue.try_send_with_descriptor(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")

@@ -39,9 +39,9 @@ type Mode = Literal["mux", "transfer"]
 class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
     """The body of a HELLO frame, in both directions.
 
-    `expects` is the name that the peer should have. `role` is empty in earlier versions. `trace_contexts` is set if the
-    node accepts the messages of `cluster.rpc.trace_context`. `registry` is the revision of the node's key registry, or
-    None if it exchanges none.
+    `expects` is the name that the peer should have. `trace_contexts` is always set, because a node of release 0.5.0
+    sends the messages of `cluster.rpc.trace_context` only then. `registry` is the revision of the node's key registry,
+    or None if it exchanges none.
     """
 
     cluster_id: str
@@ -136,7 +136,6 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
             "WrongName",
             f"expected {peer} of cluster {me.cluster_id}, but reached {theirs.name} of cluster {theirs.cluster_id}",
         )
-    connection.trace_contexts = theirs.trace_contexts
 
 
 async def server_handshake(connection: Connection, service: str, me: NodeIdentity) -> Hello | None:

@@ -1,7 +1,7 @@
 """Identifies the peers that are chunk daemons. Most services refuse them, to limit the harm of a stolen daemon key.
 
 A peer's role is in its certificate; on a Unix socket the peer states it. The configuration is consulted only for peers
-of earlier versions, which have no role, because it may lack daemons that were added later.
+whose old certificates have no role, because it may lack daemons that were added later.
 """
 
 from cluster.config import CHUNK_DAEMON, Config

@@ -79,9 +79,6 @@ class Connection:
     certificate: bytes | None = None
     """The peer's verified certificate (DER), if the connection uses TLS."""
 
-    trace_contexts = False
-    """Whether the server accepts the messages of `cluster.rpc.trace_context`."""
-
     tls_version = ""
     """The negotiated TLS version, such as `1.3`. Empty before the handshake and without TLS."""
 

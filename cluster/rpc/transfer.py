@@ -98,8 +98,7 @@ class TransferStream:
             raise self._stall_error()
         ms, trace = remaining_ms(remaining_s), trace_id_to_bytes(trace_id)
         frame = encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space)
-        if self._connection.trace_contexts:
-            frame = trace_context.with_trace_context(frame, trace)
+        frame = trace_context.with_trace_context(frame, trace)
         await self._send(frame, *self._build_data_frame(raw))
 
     async def send_raw(self, data: Buffer) -> None:

@@ -20,7 +20,7 @@ from metaraft.protocol.commands.backups import (
     ReportBackup,
     StartBackup,
 )
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.snapshot.snapshot_file import run_with_background_task
 
 PROGRESS_REPORT_INTERVAL_S = 5.0
@@ -68,7 +68,7 @@ class RecordedBackupRun:
 
 
 async def find_backup_record(meta: MetaCalls, destination: str) -> BackupRecord:
-    found = await meta.read_or_default(ListBackups(), BackupsFound())
+    found = await meta.read(ListBackups())
     return next((one for one in found.records if one.destination == destination), BackupRecord(destination))
 
 
@@ -122,7 +122,7 @@ async def run_recorded_backup[T](
     (UnknownLevel), and a metadata backup runs unrecorded. A cluster whose drives reject writes records nothing either,
     which is safe because it collects no garbage.
     """
-    if not (await meta.read_or_default(ListBackups(), BackupsFound())).is_recorded:
+    if not (await meta.read(ListBackups())).is_recorded:
         if full:
             raise Refused("UnknownLevel", "a full backup needs feature level 4; see `trilith level`")
         return await work(RecordedBackupRun(meta, destination, 0))

@@ -159,7 +159,7 @@ class LeaderConfirmation:
                 current.notices[0], current.answers = decode_notice(found.notice), found.answers
             else:
                 current.notices.append(decode_notice(response.unwrap()))
-        except (TrilithError, *UNDECODABLE):  # includes a member whose version does not have this method
+        except (TrilithError, *UNDECODABLE):
             self._deprioritize_channel(channel)
             self._fail_round(current)
             return

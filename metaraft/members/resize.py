@@ -1,7 +1,7 @@
 """Adds and removes members, and changes a member's address. Each function can be repeated after an interruption.
 
 The leader promotes joining members automatically, within seconds. A command promotes them too, so that it can report
-the result, and because the leaders of earlier releases do not.
+the result.
 """
 
 from collections.abc import Callable, Collection

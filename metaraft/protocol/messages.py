@@ -27,9 +27,6 @@ QUERY_BYTES_MAX = 256 * 1024
 """The maximum size of an encoded `QueryRequest`. The largest real query lists the 640 chunks of a 5 GiB object, and has
 22 KiB."""
 
-UNHASHED_OFFER_PREFIX = "unhashed-"
-"""The prefix of a snapshot offer's `blake3` field when the hash is not known yet, so that the field is only an
-identifier. The BLAKE3 hash is then sent as an extra piece after the last byte."""
 
 BATCHED_OFFER_PREFIX = "batches-"
 """The prefix of a snapshot offer's `blake3` field when the snapshot is sent in batches. The field is then only an
@@ -214,15 +211,16 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
     """Body of SNAPSHOT_OFFER: requests a Raft snapshot that is newer than the log entry `last_index`.
 
-    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender prepares the snapshot. With
-    `takes_batches` the offer may be `BATCHED_OFFER_PREFIX`. Without `hash_first` the offer of an earlier release may be
-    `UNHASHED_OFFER_PREFIX`. `refused` is the `blake3` of the last offer, if that snapshot failed verification. The
-    requester repeats `refused` until the sender has received it and creates a new snapshot.
+    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender prepares the snapshot.
+
+    A member sets `takes_batches`, and gets an offer with `BATCHED_OFFER_PREFIX`. A standby gets a file. `refused` is
+    the `blake3` of the last offer, if that snapshot failed verification. The requester repeats `refused` until the
+    sender has received it and creates a new snapshot.
     """
 
     last_index: int
     refused: str = ""
-    hash_first: bool = True
+    hash_first: bool = True  # unused; it keeps the position of `takes_batches`
     takes_batches: bool = False
 
 

@@ -354,8 +354,7 @@ class CommitCall[R]:
         return self._retries.next(Method.COMMIT, encode(envelope), now)
 
     def handle_failure(self, error: TrilithError) -> None:
-        if error.code == "UnknownVersion" or (error.code == "BadCommand" and self._version > 1):
-            # BadCommand: the leader runs an older release, which cannot decode an unknown checksum algorithm.
+        if error.code == "UnknownVersion":
             error = level_too_low_error(self._version)
         self._retries.handle_failure(error)
 

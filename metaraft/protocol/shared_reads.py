@@ -18,7 +18,7 @@ STALENESS_S_MAX = 1.0
 TIMEOUT_S = 1.0
 
 MEMBER_SKIP_S = 60.0
-"""How long a member is skipped after it has failed a read, or has turned out to run an earlier release."""
+"""How long a member is skipped after it has failed a read."""
 
 
 class RoundRobinReads:

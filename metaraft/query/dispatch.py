@@ -177,7 +177,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
     under_replicated_row = rows.get(space_key(space, Kind.UNDER_REPLICATED))
     repair = rows.get(space_key(space, Kind.REPAIR))
     state = read_cluster_state(rows)
-    version = state.host_changes + 1 if state.level >= 3 and query.known_disks is not None else 0
+    version = state.host_changes + 1 if query.known_disks is not None else 0
     conversions = space_key(space, Kind.CONVERSION)
     return queries.chunks.SpaceFound(
         SpaceInfo(

@@ -6,7 +6,6 @@ import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.iam.model import (
-    CASE_INSENSITIVE_LEVEL,
     Entity,
     Group,
     InstanceProfile,
@@ -134,11 +133,6 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
 
 def _entity_names_after_cursor(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
     """Return the entity names under the row prefix `start` that sort after `after`, each with the value of its row."""
-    if feature_level(rows) < CASE_INSENSITIVE_LEVEL:
-        return (
-            (key[len(start) :].decode(), value)
-            for key, value in scan_prefix_after_cursor(rows, start, _encode_cursor(after))
-        )
     # The rows are sorted by bytes, not case-insensitively, so all names must be read. The quotas limit them to 10,000.
     names = sorted(
         (name_sort_key(key[len(start) :].decode()), value) for key, value in scan_prefix_after_cursor(rows, start, b"")

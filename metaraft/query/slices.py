@@ -2,7 +2,6 @@
 
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
-from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.rows.lookups import read_cluster_state
 from metaraft.rows.schema import Reader
 from metaraft.rows.slices import read_steward_shares
@@ -13,4 +12,4 @@ def list_steward_shares(rows: Reader, _space: int, _query: ListStewardShares, _r
     its assignment never counts as expired, because an idle steward rarely renews it."""
     state, held = read_cluster_state(rows), read_steward_shares(rows).held
     current = [one for one in held if len(held) == 1 or state.state_time_ms - one.renewed_ms < STEWARD_LEASE_MS]
-    return StewardSharesFound({one.holder: one.share for one in current} if state.level >= SLICES_LEVEL else None)
+    return StewardSharesFound({one.holder: one.share for one in current})

@@ -127,8 +127,6 @@ HUNG_SYNC_S = 10.0
 """The sync duration above which a member stops delaying elections with `SlowSync` keep-alive messages, so that the
 other members continue without it."""
 
-SLOW_SYNC_LEVEL = 4
-"""The feature level from which members send `SlowSync`. Older versions close the connection when they receive one."""
 
 type Request = PreVote | RequestVote | AppendEntries | TimeoutNow | EntriesLost | SlowSync
 type Response = PreVoteResponse | VoteResponse | AppendResponse

@@ -32,8 +32,6 @@ to be late."""
 TRANSFER_INTERVAL_S = 10.0
 """The pause between two attempts to transfer leadership. Client commands have to wait during each attempt."""
 
-_FOLLOWER_SNAPSHOT_LEVEL = 4  # below this feature level, only the leader can send snapshots
-
 
 class HealthReports:
     """The health reports that a member has received, and the decisions that `evaluate` derives from them."""
@@ -150,8 +148,7 @@ class HealthReports:
 
     def snapshot_sources(self, lags: Mapping[int, int]) -> tuple[int, ...]:
         """Return the slots of the followers that are up to date and able to send a snapshot."""
-        able = (slot for slot, report in self._current.items() if report.level >= _FOLLOWER_SNAPSHOT_LEVEL)
-        return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_ENTRIES_MAX))
+        return tuple(sorted(slot for slot in self._current if lags.get(slot, math.inf) <= LAG_ENTRIES_MAX))
 
     def check_member_space(
         self, slot: int, report: MemberReport, *, is_small_write: bool = False
@@ -203,6 +200,7 @@ def is_from_current_incarnation(membership: Membership, slot: int, report: Membe
     """Return whether a health report comes from the incarnation (the id of a member's data) that is assigned to the
     Raft slot.
 
-    Reports from older releases have no incarnation, and are accepted.
+    A report without an incarnation is accepted. It comes from a member of an older release, which must prevent the
+    raise of the feature level.
     """
     return report.incarnation == "" or membership.is_assigned(slot, report.incarnation)

@@ -60,7 +60,7 @@ from metaraft.protocol.messages import (
 from metaraft.raft.core import RaftCore
 from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_ENTRIES_MAX
-from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
+from metaraft.raft.messages import Message, SlowSync, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
 from metaraft.server import proposals
 from metaraft.server.compaction import Compaction
@@ -392,7 +392,7 @@ class Member:
         body = encode_message(self.journal.incarnation, message)
         if type(message) is not SlowSync:
             channel.send_one_way_nowait(Method.RAFT, body)
-        elif self.store.level >= SLOW_SYNC_LEVEL:
+        else:
             channel.send_one_way_if_queue_empty(Method.RAFT, body)
 
     def _request_commit_index(self) -> None:

@@ -19,7 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, parse_address
-from cluster.errors import UNDECODABLE, Refused, TrilithError
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.idle import is_avoiding_drive_access, is_idle, sleep_while_idle
 from cluster.limits import LARGE_DATABASE_BYTES_MIN
 from cluster.local.hosts import moved_member_address, pending_address_change
@@ -38,10 +38,8 @@ from metaraft.protocol.messages import (
     decode_move_leader,
     encode,
 )
-from metaraft.protocol.retry import level_too_low_error
 from metaraft.raft.membership import (
     NO_MEMBERS,
-    RESIZE_LEVEL,
     AddLearner,
     Change,
     ChangeAddress,
@@ -50,6 +48,7 @@ from metaraft.raft.membership import (
     ReplaceVoter,
     is_incarnation,
 )
+from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
@@ -162,8 +161,7 @@ class MembershipSync:
             self._removed = applied.removed
             for slot in self._removed:
                 self._channels.close(slot)
-            if self._store.level >= RESIZE_LEVEL:  # earlier releases do not understand the INTRODUCE message
-                self._announce_address()
+            self._announce_address()
             found = self.check_replaced_or_removed(applied)
             if found is None:
                 found = await self._ask_peer_if_replaced_or_removed()
@@ -227,10 +225,14 @@ class MembershipSync:
     def _validate_change(self, requested: Change) -> None:
         """Check that a requested membership change is valid.
 
-        Raises Refused if the feature level is too low for the change, or if its incarnation or address is malformed.
+        Raises Refused if its incarnation or address is malformed, and Unavailable (Upgrading) if the change must wait
+        until the store has raised its feature level.
         """
-        if isinstance(requested, AddLearner | RemoveSlot | ChangeAddress) and self._store.level < RESIZE_LEVEL:
-            raise level_too_low_error(RESIZE_LEVEL, "Adding or removing a member, or changing its address,")
+        # Until then a member of an older release may be running, which cannot read these entries.
+        if isinstance(requested, AddLearner | RemoveSlot | ChangeAddress) and self._store.level < LEVEL_MIN:
+            raise Unavailable(
+                "Upgrading", "the members cannot be changed until the metadata is upgraded; see `trilith status`"
+            )
         match requested:
             case ReplaceVoter(_, incarnation, _) | AddLearner(_, incarnation, _) if not is_incarnation(incarnation):
                 raise Refused("BadIncarnation", f"{incarnation!r} is not a valid member id; it must have 32 hex digits")

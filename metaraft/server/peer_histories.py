@@ -11,7 +11,8 @@
 * A candidate whose history begins after the end of a majority's logs gets no vote. A true history cannot be so far
   ahead.
 
-A member of an earlier release cannot be compared, and is trusted.
+A member of release 0.3.0 or earlier cannot be compared, and is trusted. It must follow the leader, because only its
+health report keeps the leader from raising the feature level while that member runs.
 """
 
 import math

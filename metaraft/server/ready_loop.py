@@ -39,7 +39,8 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.core import CoreStatus, RaftCore, Ready
 from metaraft.raft.membership import Change, Membership, next_learner_promotion
-from metaraft.raft.messages import HUNG_SYNC_S, SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
+from metaraft.raft.messages import HUNG_SYNC_S, AppendEntries, Message, SlowSync
+from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.health_reports import HealthReports, disk_full_error
 from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
 from metaraft.server.reads import PendingRead
@@ -175,7 +176,7 @@ class ReadyLoop:
             journal,
             database,
             limits,
-            StateClock(suspended_time_s, is_synchronized_time, trusts_clock, lambda: database.level < 3),
+            StateClock(suspended_time_s, is_synchronized_time, trusts_clock),
             SECOND_BATCH_COMMANDS_MIN,
         )
         self.commits = self._logic.commits
@@ -511,9 +512,8 @@ class ReadyLoop:
         """Run the part of a step of the Raft loop that comes before the journal sync, which includes sending the
         leader's appends."""
         before = self._logic.status
-        self._core.set_leader_idle_mode(
-            is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL
-        )
+        # A member of an older release must keep following and reporting, because its report prevents the raise.
+        self._core.set_leader_idle_mode(is_idle() and not self.commits.pending and self._database.level >= LEVEL_MIN)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish_status()
         self._handle_step_result(before, ready)

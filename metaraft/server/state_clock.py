@@ -45,19 +45,16 @@ class StateClock:
         asleep: Callable[[], float] = lambda: 0.0,
         synchronized: Callable[[float], bool] = lambda _wall_s: False,
         is_trusted: bool = False,
-        dates_objects: Callable[[], bool] = lambda: True,
     ) -> None:
         """Create the clock.
 
         * `asleep` returns the seconds of machine suspension, which the monotonic clock does not count.
         * `synchronized` returns whether a time of the wall clock is synchronized.
         * `is_trusted` is the setting `clock.trust_synchronized`.
-        * `dates_objects` returns whether state time is the only source of dates, as it is below feature level 3.
         """
         self._asleep = asleep
         self._synchronized = synchronized
         self._is_trusted = is_trusted
-        self._dates_objects = dates_objects
         self._checked_ms = -math.inf
         self._is_synchronized = self._was_synchronized = False
         self._slept = 0.0
@@ -101,7 +98,7 @@ class StateClock:
         elapsed_us = max(0, round((self._now - before) * 1e6))
         at_us = self._at_us + elapsed_us
         behind_us = wall_ms * 1000 - at_us
-        if abs(behind_us) > 2000 * TOLERANCE_MS and not self._dates_objects():
+        if abs(behind_us) > 2000 * TOLERANCE_MS:
             behind_us = 0
         self._at_us, self._known = at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), True
         return self._at_us // 1000

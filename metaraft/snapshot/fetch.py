@@ -7,8 +7,7 @@ it.
 * The member tries the up-to-date followers in turn, and the leader last. It stays with a source, even after an
   election, as long as that source is creating or sending the snapshot.
 * The member abandons a snapshot once the leader has compacted the entries that follow it.
-* A snapshot arrives as batches of rows (`metaraft.snapshot.batches`). A source of an earlier release sends the bytes of
-  a file instead, which must have the expected BLAKE3.
+* A snapshot arrives as batches of rows (`metaraft.snapshot.batches`).
 * The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected cluster and entry,
   and has only valid rows that match the source's set hash. The member reports a refusal to the source, which then
   creates a new snapshot.
@@ -31,14 +30,11 @@ from msgspec.structs import replace
 
 from cluster.disk import DISK_FULL_ERRNOS, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
-from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.process import raise_malloc_mmap_threshold
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import (
-    BATCHED_OFFER_PREFIX,
-    UNHASHED_OFFER_PREFIX,
     CatchUp,
     Method,
     SnapshotPiece,
@@ -54,21 +50,15 @@ from metaraft.snapshot.install import (
 )
 from metaraft.snapshot.snapshot_file import (
     SNAPSHOT_SPACE_FACTOR,
-    HashingFileWriter,
     SnapshotInfo,
     invalid_snapshot_error,
     require_free_space,
-    run_with_background_task,
     verify_snapshot_in_thread,
 )
 from metaraft.storage.applier import DiskFailed, translate_disk_errors
 
-PIECE_BYTES = MIB
-"""How many bytes of a snapshot are requested at a time. It is small enough for a slow link to respond within
-`PIECE_TIMEOUT_S`."""
-
-WRITE_BYTES = 4 * MIB
-"""How many bytes of a snapshot are written in one call to a thread."""
+BATCHES_PER_WRITE = 4
+"""How many batches of rows are written in one call to a thread."""
 
 CALL_TIMEOUT_S, PIECE_TIMEOUT_S = 10.0, 40.0
 """The timeouts for an ordinary call to the snapshot's source, and for a call that downloads a piece of the snapshot."""
@@ -78,9 +68,6 @@ RETRY_S = 1.0
 FAILURES_MAX = 3
 """The number of consecutive attempts without progress after which a member tries the next snapshot source."""
 
-KEEPALIVE_INTERVAL_S = 10.0
-"""The interval of the keep-alive requests to the member that sent a snapshot, while the snapshot is being verified.
-They make a member of an earlier release retain its log."""
 
 _FULL = (*DISK_FULL_ERRNOS, errno.EFBIG)
 
@@ -90,9 +77,6 @@ _decode_batch = msgspec.msgpack.Decoder(RowBatch).decode
 
 type CallMember = Callable[[int, Method, bytes, float], Awaitable[bytes]]
 """A function that makes an RPC call to another member. Its arguments are (slot, method, body, deadline)."""
-
-type _PieceGroup = tuple[Callable[[], None], int | None]
-"""A group of received snapshot pieces: a function that writes them, and the `offset` of the next piece, if any."""
 
 
 def require_log_after_snapshot(snapshot: SnapshotInfo, index_min: int) -> None:
@@ -113,23 +97,13 @@ class _PartialSnapshot:
 
     def __init__(self, file: Path, offer: SnapshotInfo) -> None:
         self.offer = offer
-        self.in_batches = offer.blake3.startswith(BATCHED_OFFER_PREFIX)
-        self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        # The snapshot file is kept in the page cache, because it is verified next and then used as the database.
-        self.sink = HashingFileWriter(self.descriptor, stays_cached=True)
+        os.close(os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600))
         self.position = 0
-        """The `offset` to request for the next piece of the snapshot."""
+        """The number of the next batch to request."""
         self.complete: SnapshotInfo | None = None
         """The description that the finished file must match, or None while pieces are still missing."""
         self.bytes_done = self.bytes_verified = 0
         self._file = file
-
-    def write_pieces(self, pieces: Sequence[bytes]) -> None:
-        for piece in pieces:
-            self.sink.write(piece)
-        self.position = self.bytes_done = self.sink.size
-        if self.position == self.offer.size:
-            self.complete = self.offer
 
     def write_row_batches(self, batches: Sequence[RowBatch]) -> None:
         size, last = write_row_batches_to_file(self._file, batches), batches[-1]
@@ -163,7 +137,7 @@ class SnapshotFetcher:
         self._attempts_left = 0  # remaining attempts to fetch a snapshot from the current source member
         self._needed = trio.Event()
         self._partial: _PartialSnapshot | None = None
-        self._refused = ""  # BLAKE3 of a refused snapshot, kept until the refusal is reported to a source
+        self._refused = ""  # the name of a refused snapshot, kept until the refusal is reported to a source
         self._needed_free_bytes = 0  # free space that the last offered snapshot needed but the drive lacked
 
     def check_needed_free_bytes(self) -> int:
@@ -205,28 +179,24 @@ class SnapshotFetcher:
         Raises RestartToInstall when a snapshot is complete, and DiskFailed if the drive fails.
         """
         turns = itertools.count()
-        try:
-            while True:
-                await self._needed.wait()
-                if self._attempts_left <= 0:
-                    self._source = self._sources[next(turns) % len(self._sources)]
-                self._attempts_left -= 1
-                try:
-                    await self._fetch_snapshot_from_member(self._source)
-                except TrilithError as error:
-                    wait_s = max(RETRY_S, error.retry_after_s or 0.0)
-                    if error.code == "CopyUnderWay":
-                        self._attempts_left = FAILURES_MAX
-                    else:
-                        self._failure = error.message
-                        _log.warning("snapshot_fetch_failed", code=error.code, reason=error.message)
-                    if isinstance(error, Corrupt | Refused):
-                        self._attempts_left = 0
-                        await self._discard_partial_file()
-                    await trio.sleep(wait_s)
-        finally:
-            if self._partial is not None:
-                os.close(self._partial.descriptor)
+        while True:
+            await self._needed.wait()
+            if self._attempts_left <= 0:
+                self._source = self._sources[next(turns) % len(self._sources)]
+            self._attempts_left -= 1
+            try:
+                await self._fetch_snapshot_from_member(self._source)
+            except TrilithError as error:
+                wait_s = max(RETRY_S, error.retry_after_s or 0.0)
+                if error.code == "CopyUnderWay":
+                    self._attempts_left = FAILURES_MAX
+                else:
+                    self._failure = error.message
+                    _log.warning("snapshot_fetch_failed", code=error.code, reason=error.message)
+                if isinstance(error, Corrupt | Refused):
+                    self._attempts_left = 0
+                    await self._discard_partial_file()
+                await trio.sleep(wait_s)
 
     async def _fetch_snapshot_from_member(self, source: int) -> None:
         """Make one attempt to fetch a snapshot from `source`, resuming an earlier attempt if possible.
@@ -237,7 +207,7 @@ class SnapshotFetcher:
         partial_file = await self._open_partial_file(source, snapshot)
         try:
             await self._download_snapshot(source, partial_file)
-            verified = await self._verify_download(source, partial_file)
+            verified = await self._verify_download(partial_file)
         except (Corrupt, Refused) as error:
             self._refused = "" if error.code == "LogReleased" else snapshot.blake3
             raise
@@ -259,7 +229,7 @@ class SnapshotFetcher:
 
     async def _request_snapshot_description(self, source: int) -> SnapshotInfo:
         last_index = max(self._journal.last_index, self._index_min - 1)
-        wanted = SnapshotRequest(last_index, self._refused, hash_first=False, takes_batches=True)
+        wanted = SnapshotRequest(last_index, self._refused, takes_batches=True)
         try:
             body = await self._call_source(source, Method.SNAPSHOT_OFFER, encode(wanted))
         except Unavailable as error:
@@ -293,34 +263,34 @@ class SnapshotFetcher:
         return partial_file
 
     async def _download_snapshot(self, source: int, partial_file: _PartialSnapshot) -> None:
-        """Download the remaining pieces of the snapshot. Each group of pieces is written while the next group
+        """Download the remaining batches of the snapshot. Each group of batches is written while the next group
         arrives."""
         raise_malloc_mmap_threshold()
-        next_group = self._fetch_next_batches if partial_file.in_batches else self._fetch_next_bytes
-        group = None if partial_file.complete else await next_group(source, partial_file, partial_file.position)
+        offer = partial_file.offer
+        group = [] if partial_file.complete else await self._fetch_batches(source, offer, partial_file.position)
         failure: TrilithError | None = None
 
         async def prefetch(position: int) -> None:
             nonlocal group, failure
             try:
-                group = await next_group(source, partial_file, position)
+                group = await self._fetch_batches(source, offer, position)
             except TrilithError as error:
                 failure = error
 
-        while group is not None:
-            (write, position), group = group, None
+        while group:
+            batches, group = group, []
             async with open_unwrapping_nursery() as nursery:
-                if position is not None:
-                    nursery.start_soon(prefetch, position)
-                await self._run_disk_write(write)
+                if not batches[-1].is_last:
+                    nursery.start_soon(prefetch, partial_file.position + len(batches))
+                await self._write_batches(partial_file, batches)
             self._attempts_left = FAILURES_MAX
         if failure is not None:
             raise failure
 
-    async def _fetch_next_batches(self, source: int, partial_file: _PartialSnapshot, start: int) -> _PieceGroup:
+    async def _fetch_batches(self, source: int, offer: SnapshotInfo, start: int) -> list[RowBatch]:
         batches: list[RowBatch] = []
-        while len(batches) < WRITE_BYTES // PIECE_BYTES and not (batches and batches[-1].is_last):
-            wanted = SnapshotPiece(partial_file.offer.blake3, start + len(batches), 1)
+        while len(batches) < BATCHES_PER_WRITE and not (batches and batches[-1].is_last):
+            wanted = SnapshotPiece(offer.blake3, start + len(batches), 1)
             piece = await self._call(
                 source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_TIMEOUT_S
             )
@@ -330,81 +300,39 @@ class SnapshotFetcher:
                 raise invalid_snapshot_error(
                     self._file, f"a batch of rows from member {source} cannot be decoded: {error}"
                 ) from error
-        return partial(partial_file.write_row_batches, batches), None if batches[-1].is_last else start + len(batches)
+        return batches
 
-    async def _fetch_next_bytes(self, source: int, partial_file: _PartialSnapshot, start: int) -> _PieceGroup:
-        snapshot = partial_file.offer
-        require_log_after_snapshot(snapshot, self._index_min)
-        end = min(start + WRITE_BYTES, snapshot.size)
-        pieces = [
-            await self._read_piece(source, SnapshotPiece(snapshot.blake3, offset, min(PIECE_BYTES, end - offset)))
-            for offset in range(start, end, PIECE_BYTES)
-        ]
-        return partial(partial_file.write_pieces, pieces), end if end < snapshot.size else None
-
-    async def _read_piece(self, source: int, wanted: SnapshotPiece) -> bytes:
-        piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_TIMEOUT_S)
-        if len(piece) != wanted.length:
-            raise invalid_snapshot_error(
-                self._file, f"member {source} sent {len(piece)} bytes instead of {wanted.length}"
-            )
-        return piece
-
-    async def _verify_download(self, source: int, partial_file: _PartialSnapshot) -> SnapshotInfo:
-        """Sync and verify the downloaded snapshot file, and return its description."""
-        snapshot, partial_file.bytes_verified = partial_file.complete, 0
-        assert snapshot is not None, "the snapshot must be complete before it is verified"
-        if not partial_file.in_batches:
-            found = partial_file.sink.blake3
-            if (expected := snapshot.blake3).startswith(UNHASHED_OFFER_PREFIX):
-                last_piece = SnapshotPiece(expected, snapshot.size, len(found))
-                expected = (await self._read_piece(source, last_piece)).decode("latin-1")
-            await self._run_disk_write(partial_file.sink.sync)
-            if found != expected:
-                raise invalid_snapshot_error(self._file, f"its BLAKE3 hash is {found}, not {expected}")
-            snapshot = replace(snapshot, blake3=found)
-        try:
-            await run_with_background_task(
-                partial(self._send_keepalives, source, partial_file.offer),
-                partial(verify_snapshot_in_thread, self._file, snapshot, partial_file.add_verified_bytes),
-            )
-        except OSError as error:
-            raise DiskFailed(f"{self._file} cannot be read: {error}") from error
-        return snapshot
-
-    async def _run_disk_write(self, work: Callable[[], None]) -> None:
-        """Run a write or sync of the snapshot file in a thread, and delete the partial file if the disk is full.
+    async def _write_batches(self, partial_file: _PartialSnapshot, batches: Sequence[RowBatch]) -> None:
+        """Write batches to the snapshot file in a thread, and delete the partial file if the disk is full.
 
         The file cannot be kept: a failed write leaves unknown content, and a failed sync may succeed the next time
         without having written anything.
         """
         try:
             with _translate_full_disk_error():
-                await trio.to_thread.run_sync(work)
+                await trio.to_thread.run_sync(partial_file.write_row_batches, batches)
         except Unavailable:
             await self._discard_partial_file()
             raise
 
-    async def _send_keepalives(self, source: int, snapshot: SnapshotInfo) -> None:
-        while True:
-            with contextlib.suppress(TrilithError):
-                await self._call_source(source, Method.SNAPSHOT_READ, encode(SnapshotPiece(snapshot.blake3)))
-            await trio.sleep(KEEPALIVE_INTERVAL_S)
+    async def _verify_download(self, partial_file: _PartialSnapshot) -> SnapshotInfo:
+        """Verify the downloaded snapshot file, and return its description."""
+        snapshot, partial_file.bytes_verified = partial_file.complete, 0
+        assert snapshot is not None, "the snapshot must be complete before it is verified"
+        try:
+            await verify_snapshot_in_thread(self._file, snapshot, partial_file.add_verified_bytes)
+        except OSError as error:
+            raise DiskFailed(f"{self._file} cannot be read: {error}") from error
+        return snapshot
 
     async def _call_source(self, source: int, method: Method, body: bytes) -> bytes:
         return await self._call(source, method, body, trio.current_time() + CALL_TIMEOUT_S)
 
     async def _discard_partial_file(self) -> None:
         """Delete the partially fetched snapshot. This uses a thread, because freeing gigabytes takes a disk seconds."""
-        partial_file, self._partial = self._partial, None
-
-        def delete_file() -> None:
-            self._file.unlink(missing_ok=True)
-            if partial_file is not None:
-                os.close(partial_file.descriptor)
-
+        self._partial = None
         with translate_disk_errors(), trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(delete_file)
+            await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
 
 
 @contextlib.contextmanager

@@ -4,8 +4,8 @@
 * A snapshot is sent in batches while it is being made (`metaraft.snapshot.copier`), without a file on the sender. Each
   requester gets its own snapshot. The newest batches stay in memory, so that a transfer can resume after a lost
   connection.
-* A member of an earlier release accepts only the bytes of a file. So its snapshot is first written to the sender's
-  drive. A standby gets such a file too. Its handler authenticates it, and passes a `slot` that no member has.
+* A standby gets the bytes of a file, so its snapshot is first written to the sender's drive. Its handler authenticates
+  it, and passes a `slot` that no member has.
 * A snapshot is discarded when its requester has received it, refuses it, or sends no request for
   `NO_PROGRESS_TIMEOUT_S`.
 """
@@ -32,8 +32,8 @@ from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.inspect import read_database_identity
 
 COPY_FILE = "copy.mdb"
-"""The name of the temporary snapshot file for a member of an earlier release. The file is unlinked once it is complete,
-and sent from its open descriptor."""
+"""The name of the temporary snapshot file for a standby. The file is unlinked once it is complete, and sent from
+its open descriptor."""
 
 RETRY_S = 10.0
 """How long to wait before another attempt after a snapshot could not be created."""

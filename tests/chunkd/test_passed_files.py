@@ -169,7 +169,7 @@ async def test_files_that_no_request_takes_end_the_connection_and_are_closed(
 ) -> None:
     memory = SharedMemory(PIECE_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
-        opened, body = watch_descriptors(), msgspec.msgpack.encode([[]])
+        opened, body = watch_descriptors(), msgspec.msgpack.encode([[], client.disk_id])
         for _ in range(2):
             await client._channel.call(Method.HAVE, body, deadline=soon(), file=memory.file)
         with pytest.raises(OutcomeUnknown):

@@ -19,6 +19,7 @@ from cluster.process import (
     remove_pid,
     write_pid,
 )
+from cluster.work_folder import folder_identity
 from tests.polling import block_until
 
 _PR_SET_NAME = 15
@@ -40,16 +41,10 @@ def test_a_pid_file_is_removed_with_its_start_time(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_pid_file_of_an_older_release_names_its_process(tmp_path: Path) -> None:
-    file = tmp_path / "node-1.pid"
-    file.write_text(f"{os.getpid()} {process_start_time(os.getpid())}\n")
-    assert read_pid(file) == os.getpid()
-
-
 def test_a_later_process_with_the_same_pid_is_not_named(tmp_path: Path) -> None:
     file = tmp_path / "node-1.pid"
     write_pid(file, os.getpid())
-    file.with_suffix(".since").write_text(f"{os.getpid()} 1\n")
+    file.with_suffix(".since").write_text(f"{os.getpid()} 1 {folder_identity(tmp_path)}\n")
     assert read_pid(file) is None
 
 

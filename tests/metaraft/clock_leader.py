@@ -26,7 +26,6 @@ class Leader:
         self.timer = StateClock(
             synchronized=lambda _: self.is_synchronized,
             is_trusted=self.is_trusted,
-            dates_objects=lambda: self.metadata.machine.level < 3,
         )
         self.timer.start_leading(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
         self.do(Touch())

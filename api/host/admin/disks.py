@@ -62,9 +62,6 @@ from cluster.twin_files import has_format_file
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
-_DISK_ADDRESSES_LEVEL = 2
-"""The first feature level at which the metadata stores the addresses of disks."""
-
 
 class NewDiskOptions(NamedTuple):
     """The operator's options for a new disk. `plan_chunk_daemon` fills in a default for each option that is None."""
@@ -294,18 +291,12 @@ def _can_register_disks(config: Config) -> bool:
 def _read_registered_disks(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]]:
     """Return the cluster's disk list, and the weight and size of each disk that responds.
 
-    The disk list is None if the cluster is not running. Raises Refused (LevelTooLow) if the feature level does not
-    allow adding nodes, and Unavailable if a supervisor is running but the members do not respond.
+    The disk list is None if the cluster is not running. Raises Unavailable if a supervisor is running but the members
+    do not respond.
     """
 
-    async def act(meta: MetaClient, nodes: Nodes) -> tuple[SpaceInfo, list[tuple[int, int]]]:
+    async def act(_meta: MetaClient, nodes: Nodes) -> tuple[SpaceInfo, list[tuple[int, int]]]:
         info = await nodes.space.read(since=trio.current_time())
-        if max(member.level for member in await meta.status()) < _DISK_ADDRESSES_LEVEL:
-            raise Refused(
-                "LevelTooLow",
-                f"adding nodes requires feature level {_DISK_ADDRESSES_LEVEL} or higher; "
-                "run `trilith level --raise` first",
-            )
         return info, _disk_weights_and_sizes(info, nodes)
 
     is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None

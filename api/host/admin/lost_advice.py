@@ -10,13 +10,13 @@ from api.operator.admin.check.comparison import Report
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.text import plural
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 
 
 def describe_backups_with_lost_chunks(config: Config, report: Report) -> Iterator[str]:
     """Yield one line for each recorded backup destination, saying how many of the lost chunks its index lists."""
     lost = sorted({bytes.fromhex(fault.chunk_id) for fault in report.faults if fault.lost})
-    found = run_with_admin(config, lambda admin: admin.meta.read_or_default(ListBackups(), BackupsFound()), quiet=True)
+    found = run_with_admin(config, lambda admin: admin.meta.read(ListBackups()), quiet=True)
     for name, run in found.full_backups:
         command = shlex.join(("trilith", "backup", "check", "--repair", "--from", name, "--dir", config.home))
         try:

@@ -74,13 +74,8 @@ def stop_process(config: Config, name: str, *, force: bool) -> None:
         return not request.exists() and (not was_running or _run_file_path(config, name, STOPPED_SUFFIX).exists())
 
     if not wait_until(is_down, timeout_s):
-        why = (
-            "; its supervisor runs an older release, so stop the entire host with `trilith down` and start it again"
-            if request.exists()
-            else ""
-        )
         request.unlink(missing_ok=True)
-        raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s{why}")
+        raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s")
 
 
 def start_process(config: Config, name: str, observer: ActionObserver = SILENT_OBSERVER) -> None:

@@ -16,7 +16,6 @@ from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.chunks import ChunkReferences, ListChunks
 from metaraft.protocol.queries.rewrites import ListRewrites
 from metaraft.protocol.queries.uploads import ListParts, ListStaleUploads
-from metaraft.protocol.rewrites import SHARED_PARTS_LEVEL
 
 NAMES_MAX = 3
 
@@ -70,7 +69,7 @@ async def find_drain_wait(admin: Admin, disk_ids: tuple[bytes, ...], chunks: int
     # The objects of a storage class keep its scheme, so no conversion helps them.
     space = await admin.read_space()
     of_classes = {one.storage_class.scheme for one in space.classes.values()}
-    is_convertible = space.level >= SHARED_PARTS_LEVEL and any(scheme not in of_classes for scheme, _ in stuck)
+    is_convertible = any(scheme not in of_classes for scheme, _ in stuck)
     if is_convertible and await _convert_again(admin, buckets, drives):
         return await find_conversion_wait(admin, buckets) or ChangeWait("the objects to be converted")
     text = f"objects that need more than {plural(drives, 'drive')} to be uploaded again or deleted"

@@ -40,7 +40,7 @@ from metaraft.protocol.addresses import (
     slot_of_added_member,
 )
 from metaraft.protocol.client import MetaClient
-from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Membership, RemoveSlot
+from metaraft.raft.membership import SLOTS_MAX, AddLearner, Membership, RemoveSlot
 
 
 def add_next_member(config: Config, address: str, observer: ActionObserver) -> str:
@@ -80,7 +80,6 @@ def add_member(
         config = msgspec.structs.replace(config, member=members, founders=founders)
 
     async def act(operator: MembershipClient) -> None:
-        await operator.client.require_level(RESIZE_LEVEL, "Adding a member")
         membership, plan = (await operator.wait_for_leader()).in_force, read_replacement_plan(config, node)
         if plan is None and not membership.is_assigned(slot, read_folder_incarnation(config.path(node.directory))):
             _require_free_member_slot(membership, node)
@@ -124,10 +123,7 @@ async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, node
     """
     admin, members = Admin(config, meta, nodes), await read_members(meta, config)
     await publish_chunk_daemon_addresses(meta, config, await admin.read_space())
-    plan = await plan_host_removal(admin, host, members)
-    if plan.members:
-        await meta.require_level(RESIZE_LEVEL, "Removing a host with a member")
-    return plan
+    return await plan_host_removal(admin, host, members)
 
 
 async def remove_host(

@@ -47,7 +47,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, ErasureCoded, Replicated, VersionSelector
-from metaraft.protocol.originals import ORIGINALS_LEVEL, OriginalAttributes
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
@@ -122,13 +122,12 @@ def restore_into_bucket(
 ) -> Extracted:
     """Restore the objects that `name` selects into the bucket `into`, which is created if it is missing.
 
-    Raises Refused (LevelTooLow) if the feature level is too low, and Unavailable (TooFewDisks) if a chunk cannot be
-    stored. The errors of `BackupRunReader` and of the metadata client propagate.
+    Raises Unavailable (TooFewDisks) if a chunk cannot be stored. The errors of `BackupRunReader` and of the metadata
+    client propagate.
     """
     source, keys = saved.query(GetBucket(name.bucket)).bucket, saved.matching_versions(name)
     apply_outbound_config(config.outbound)
     with connect(config) as cluster:
-        cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "restoring a version with its original id and date")
         messages = _ensure_bucket(cluster, saved, source, into)
         access = cluster.call(cluster.admin.meta.read, GetBucketAccess(into))
         bucket, reads = access.bucket, None

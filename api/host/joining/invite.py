@@ -51,7 +51,6 @@ from metaraft.members.folders import lock_journal, read_folder_incarnation
 from metaraft.mirror import newer_state
 from metaraft.protocol.addresses import config_with_membership, load_cached_membership
 from metaraft.protocol.client import MetaClient
-from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.server import crash_marker
 from metaraft.storage import stamp
 
@@ -83,7 +82,7 @@ def invite_hosts(
 ) -> str:
     """Serve an invitation until `hosts` new hosts have joined, or until one host has replaced the host `replace`.
 
-    The cluster grows to `members` members; 0 means three, if the feature level allows it. Returns a text that says
+    The cluster grows to `members` members; 0 means three. Returns a text that says
     whether the cluster survives the loss of a host. Raises Unavailable (InvitationExpired) after `expires` seconds.
     Raises Refused (OneMachine, BadSecret, NoAuthority, InvitationOpen) if this host cannot invite others.
     """
@@ -176,7 +175,7 @@ async def new_invitation(
     Raises Refused if the request cannot be met, and Unavailable if the metadata cannot be reached.
     """
     members = await sync_member_files(meta, config)
-    wanted = await _target_member_count(meta, wanted, len(members))
+    wanted = _target_member_count(wanted, len(members))
     info = await nodes.space.read(since=trio.current_time())
     await publish_chunk_daemon_addresses(meta, config, info)
     info = await nodes.space.read(since=trio.current_time())
@@ -213,11 +212,11 @@ async def sync_member_files(meta: MetaClient, config: Config) -> list[MemberLoca
     return members
 
 
-async def _target_member_count(meta: MetaClient, asked: int, current: int) -> int:
+def _target_member_count(asked: int, current: int) -> int:
     """Return the number of members to which the cluster should grow. `asked` is the requested number, or 0 for the
     default.
 
-    Raises Refused (ShapeFixed, LevelTooLow) if the requested number is not possible, and Unavailable without a leader.
+    Raises Refused (ShapeFixed) if the cluster has more members.
     """
     if 0 < asked < current:
         raise Refused(
@@ -227,15 +226,7 @@ async def _target_member_count(meta: MetaClient, asked: int, current: int) -> in
         )
     # Round the number of metadata members up to an odd number: an even count means that an earlier invitation added
     # only one of two new members.
-    wanted = asked or max(FAULT_TOLERANT_HOSTS_MIN, current | 1)
-    if wanted > current:
-        try:
-            await meta.require_level(RESIZE_LEVEL, "Adding a member")
-        except Refused:
-            if asked:
-                raise
-            return current
-    return wanted
+    return asked or max(FAULT_TOLERANT_HOSTS_MIN, current | 1)
 
 
 async def remove_moved_members(config: Config, members: Iterable[MemberLocation]) -> list[str]:

@@ -41,7 +41,6 @@ from cluster.ports import (
 )
 from metaraft.members.operator import MembershipClient
 from metaraft.members.resize import commit_member_address
-from metaraft.raft.membership import RESIZE_LEVEL
 
 LISTEN_TIMEOUT_S = 60.0
 """How long a running node may take to listen at its new address. It normally takes a second."""
@@ -97,7 +96,7 @@ def _add_node_dial_addresses(config: Config, host: str) -> Config:
     require_reachable_name(host)
     nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
     ports = free_node_ports(host, len(nodes))
-    run_with_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
+    run_with_members(config, lambda operator: operator.wait_for_leader())  # a stopped cluster is left unchanged
     print_message(f"opening the cluster to other hosts, at {host}")
     if config.copies < COPIES:
         then = (
@@ -132,8 +131,7 @@ def _wait_until_node_listens(config: Config, node: MemberConfig | ChunkdConfig) 
             if time.monotonic() > until:
                 raise Unavailable(
                     "NotReachable",
-                    f"{node.name} does not listen at {endpoint}: {error}. Its log has the reason; "
-                    f"if it runs an earlier release, run `trilith process restart {node.name}`. Then run this again",
+                    f"{node.name} does not listen at {endpoint}: {error}. Its log has the reason",
                 ) from error
             time.sleep(_POLL_S)
         else:

@@ -98,12 +98,7 @@ async def _poll_host(token: JoinToken, answers: PeerResponses) -> None:
         async with connect_to_invitation(token) as connection:
             found = await connection.request(GetNewcomer())
     except TrilithError as error:
-        if error.code == "BadRequest":  # an invitation of an older release, which rejects this request
-            answers.inviting.append(token.host)
-        else:
-            answers.silent[token.host] = (
-                "it uses a different secret" if error.code == "OtherInvitation" else "no response"
-            )
+        answers.silent[token.host] = "it uses a different secret" if error.code == "OtherInvitation" else "no response"
         return
     if not isinstance(found, Newcomer):
         answers.inviting.append(token.host)

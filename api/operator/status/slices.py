@@ -4,7 +4,7 @@ from api.operator.schema import ServiceFacts
 from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
+from metaraft.protocol.queries.slices import ListStewardShares
 from metaraft.protocol.slices import NO_SHARE, SLICES, Share
 
 _SLICES: MetricDefinition[ServiceFacts] = (
@@ -42,4 +42,4 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 
 async def read_steward_partitions(survey: StatusInputs) -> dict[str, Share] | None:
     """Return the partitions of the background work that are assigned to each steward, or None below feature level 4."""
-    return (await survey.calls.read_or_default(ListStewardShares(), StewardSharesFound(None))).shares
+    return (await survey.calls.read(ListStewardShares())).shares

@@ -29,7 +29,7 @@ class SkewedClockWorld(World):
     def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock) -> None:
         super().__init__(seed, transcript, clock)
         self.ahead_ms = 0
-        self.leader = StateClock(dates_objects=lambda: False)
+        self.leader = StateClock()
         self.leader.start_leading(0, clock.current_time(), self.wall_ms)
 
     @property
@@ -51,7 +51,7 @@ class SkewedClockWorld(World):
     def restart_members(self) -> None:
         """Simulate a restart of all members, after which the leader derives the time only from its log and its wall
         clock."""
-        floor_ms, self.leader = self.now_ms, StateClock(dates_objects=lambda: False)
+        floor_ms, self.leader = self.now_ms, StateClock()
         self.leader.start_leading(floor_ms, trio.current_time(), self.wall_ms)
 
 

@@ -1,4 +1,4 @@
-"""The query that lists the backup records. It requires feature level 4."""
+"""The query that lists the backup records."""
 
 import msgspec
 

@@ -94,8 +94,7 @@ class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
 
 
 class GetUsage(Query[UsageFound], frozen=True, tag="get_usage"):
-    """Read the usage of a bucket, or of all buckets if `bucket` is empty. Refused: NoSuchBucket, TooManyOwners. Members
-    of older releases always refuse an empty `bucket` with NoSuchBucket."""
+    """Read the usage of a bucket, or of all buckets if `bucket` is empty. Refused: NoSuchBucket, TooManyOwners."""
 
     bucket: str = ""
 

@@ -124,7 +124,7 @@ class GarbageCounted(msgspec.Struct, frozen=True, tag="garbage_counted"):
 
 class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
     """The result of `GetSpace`. `disks_version` changes whenever the disks change. It is 0 if the query had no
-    `known_disks`, and below feature level 3."""
+    `known_disks`."""
 
     space: SpaceInfo
     disks_version: int = 0
@@ -163,8 +163,6 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
       page that has such a row.
     * `lacking` selects the chunks that lack at least this number of files. Files on `absent` or removed disks count as
       lacking.
-
-    Members of earlier releases ignore these fields, and list all chunks.
     """
 
     cursor: bytes = b""
@@ -190,8 +188,7 @@ class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
 
 
 class FindChunks(Query[ChunksByIdFound], frozen=True, tag="find_chunks"):
-    """Find the referenced chunks, under any scheme, whose own id or fragment id is in `ids`. Only members that support
-    feature level 3 have this query."""
+    """Find the referenced chunks, under any scheme, whose own id or fragment id is in `ids`."""
 
     ids: tuple[bytes, ...]
 
@@ -201,7 +198,7 @@ class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references")
 
     The references of versions come first, then those of uploads in progress, then those of versions that only snapshots
     retain. A version or upload with many references is split over several pages. With a `bucket_id`, only the keys of
-    that bucket that begin with `prefix` are listed; members of earlier releases ignore both fields. Refused: BadQuery,
+    that bucket that begin with `prefix` are listed. Refused: BadQuery,
     for an invalid cursor or prefix.
     """
 
@@ -212,8 +209,7 @@ class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references")
 
 
 class CountGarbage(Query[GarbageCounted], frozen=True, tag="count_garbage"):
-    """Count one page of the chunks that lost their last reference before the revision `before`. Only members that
-    support feature level 4 have this query."""
+    """Count one page of the chunks that lost their last reference before the revision `before`."""
 
     before: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     cursor: Annotated[bytes, msgspec.Meta(max_length=64)] = b""

@@ -20,8 +20,7 @@ class DryRunOutcome(msgspec.Struct, frozen=True, tag="rehearsed"):
 class DryRunCommand(Query[DryRunOutcome], frozen=True, tag="rehearse"):
     """Dry-run an encoded `command`, or otherwise run an encoded `query`, as if the row `changes` had been applied.
 
-    Unavailable: ChangedMeanwhile if the changes are inconsistent with the current rows. Members below level 4 do not
-    support this query.
+    Unavailable: ChangedMeanwhile if the changes are inconsistent with the current rows.
     """
 
     changes: RowChanges

@@ -1,4 +1,4 @@
-"""Queries on edge caches, and on the responses that they must evict. They require feature level 3.
+"""Queries on edge caches, and on the responses that they must evict.
 
 A **tag** identifies a bucket or one of its keys. Each response in an edge's cache has both tags. Tags are hashes, so
 that evictions do not reveal the names of private objects to an edge. A hash collision only evicts more responses.

@@ -1,4 +1,4 @@
-"""Queries on change feeds and subscriptions, and the results of these queries. They require feature level 3."""
+"""Queries on change feeds and subscriptions, and the results of these queries."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""Queries on lifecycle rules and their scans, and the results of these queries. They require feature level 3."""
+"""Queries on lifecycle rules and their scans, and the results of these queries."""
 
 from typing import ClassVar
 
@@ -93,7 +93,7 @@ class SampleKeys(Query[KeysSampled], frozen=True, tag="sample_keys"):
     order.
 
     The range extends from `first` to the last key that begins with `last_prefix`. The sampled keys need not exist, and
-    differ from member to member. Only members that support feature level 6 have this query. Refused: NoSuchBucket.
+    differ from member to member. Refused: NoSuchBucket.
     """
 
     bucket: str

@@ -1,4 +1,4 @@
-"""Queries on named encryption keys, and their results. They require feature level 3."""
+"""Queries on named encryption keys, and their results."""
 
 import msgspec
 
@@ -90,8 +90,7 @@ class FindOutdatedKeys(Query[OutdatedKeysFound], frozen=True, tag="find_outdated
     """Find the versions and uploads after `cursor` whose object keys are wrapped by an outdated version of a named key.
     `newest` maps each key id to its newest version. One result has at most `REWRAPS_MAX` entries.
 
-    `named` requests the objects' `names` too. `bucket_id` and `prefix` limit the scan. Members below level 4 ignore all
-    three.
+    `named` requests the objects' `names` too. `bucket_id` and `prefix` limit the scan.
     """
 
     newest: dict[str, int]

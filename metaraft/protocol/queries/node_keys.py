@@ -10,7 +10,9 @@ from metaraft.protocol.node_keys import HostState, SharedFiles
 class NodeKeysFound(msgspec.Struct, frozen=True, tag="trust_found"):
     """The result of `GetNodeKeys`.
 
-    `level` is the cluster's feature level. `registry` is None if the client already has it. `version` changes whenever
+    `level` is the cluster's feature level, which only release 0.5.0 reads.
+
+    `registry` is None if the client already has it. `version` changes whenever
     any other field changes; if it equals the query's `version`, `files` and `hosts` are omitted too.
     """
 

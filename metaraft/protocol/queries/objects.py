@@ -87,7 +87,7 @@ class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
 
 class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The current version of an object in a listing. If the query has `with_attributes`, `attributes` is the complete
-    version with an empty body of the same type. Members of releases up to level 3 never set that field."""
+    version with an empty body of the same type."""
 
     key: str
     revision: int
@@ -157,8 +157,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
 
     The page starts after the version `after_revision` of `after_key`, or after all versions of that key if
     `after_revision` is None. With `after_null` it starts after the key's null version, or before all versions of the
-    key if the null version is gone. Common prefixes work as in `ListObjects`. Members below level 3 ignore
-    `with_details`. Refused: NoSuchBucket.
+    key if the null version is gone. Common prefixes work as in `ListObjects`. Refused: NoSuchBucket.
     """
 
     bucket: str
@@ -173,11 +172,10 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     after_id: str = ""
     """The id of the version after which the page starts. If set, it overrides `after_revision`."""
     sieve: LifecycleFilter | None = None
-    """A filter that omits keys for which no lifecycle rule can be due. It is ignored with a delimiter, in a snapshot
-    alias, and by members that do not support level 6."""
+    """A filter that omits keys for which no lifecycle rule can be due. It is ignored with a delimiter, and in a
+    snapshot alias."""
     last_key: str = ""
-    """If not empty, the last key to list. It is ignored when a snapshot is listed through its bucket alias, and by
-    members that do not support feature level 6."""
+    """If not empty, the last key to list. It is ignored when a snapshot is listed through its bucket alias."""
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
@@ -203,7 +201,6 @@ class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
 class FindObjects(Query[ObjectsFound], frozen=True, tag="find_objects"):
     """List the current objects that match a search filter, like `ListObjects` without a delimiter.
 
-    This is a separate query because an older member would ignore an unknown field, but refuses an unknown query.
     Refused: NoSuchBucket, InvalidArgument.
     """
 

@@ -15,7 +15,7 @@ class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
     bucket: Bucket | None = None
     rules: ReplicationRuleSet | None = None
     ancestors: tuple[AncestorCluster, ...] = ()
-    level: int = 3
+    level: int = 0  # the feature level, which only release 0.5.0 reads
     paused: bool = False
     disabled: tuple[int, ...] = ()
 

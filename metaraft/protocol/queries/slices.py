@@ -7,10 +7,9 @@ from metaraft.protocol.slices import Share
 
 
 class StewardSharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
-    """The part of the background work that is currently assigned to each steward, keyed by steward name. `shares` is
-    None below feature level 4."""
+    """The part of the background work that is currently assigned to each steward, keyed by steward name."""
 
-    shares: dict[str, Share] | None
+    shares: dict[str, Share]
 
 
 class ListStewardShares(Query[StewardSharesFound], frozen=True, tag="list_shares"):

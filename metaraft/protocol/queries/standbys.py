@@ -1,4 +1,4 @@
-"""The query for the standbys of a cluster. It requires feature level 7."""
+"""The query for the standbys of a cluster."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""The original queries on users and access keys (feature level 1), and their results. Later queries are in
+"""Queries on users and access keys, and their results. The other IAM queries are in
 `metaraft.protocol.iam`."""
 
 import msgspec
@@ -34,7 +34,7 @@ class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
     may have fewer than `limit` entries without being the last page.
 
     With `accounts_only`, the page has no keys and lists only the root users of accounts. It also includes the last user
-    that was read, which is the cursor for the next page. Members of older releases ignore that field.
+    that was read, which is the cursor for the next page.
     """
 
     after: str = ""

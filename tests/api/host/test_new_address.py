@@ -27,12 +27,11 @@ def addresses(monkeypatch):
     return own
 
 
-def host(folder, number=1, level=3):
+def host(folder, number=1):
     """One of three hosts that have the same file, and all keys and folders."""
     config = Config(
         format=1,
         cluster_id="c",
-        founding_level=level,
         member=tuple(
             MemberConfig(name=f"meta-{n}", slot=n, incarnation="", listen=f"tcp:192.0.2.{n}:1", directory=f"meta-{n}")
             for n in (1, 2, 3)
@@ -58,11 +57,9 @@ def host(folder, number=1, level=3):
     return load(folder / FILE_NAME)
 
 
-@pytest.mark.parametrize(
-    ("new", "level", "code"), [("192.0.2.99", 3, "BadAddress"), (OTHER, 3, "HostKnown"), (NEW, 2, "LevelTooLow")]
-)
-def test_a_refusal_changes_nothing(tmp_path, addresses, new, level, code):
-    config = host(tmp_path, level=level)
+@pytest.mark.parametrize(("new", "code"), [("192.0.2.99", "BadAddress"), (OTHER, "HostKnown")])
+def test_a_refusal_changes_nothing(tmp_path, addresses, new, code):
+    config = host(tmp_path)
     addresses.add(OTHER)
     with pytest.raises(Refused) as refused:
         record_address_change(config, new, ())

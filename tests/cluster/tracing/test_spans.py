@@ -3,13 +3,10 @@
 import os
 import runpy
 import sys
-from dataclasses import replace
 
 import pytest
 
 from cluster.errors import Corrupt
-from cluster.rpc import handshake
-from cluster.rpc.server import Request
 from cluster.rpc.trace_context import SAMPLED
 from cluster.tracing.spans import RATIO_VARIABLE, VARIABLES, open_exporter, wrap_service_with_tracing
 from tests.cluster.rpc.connection_pair import running
@@ -56,21 +53,6 @@ async def test_each_call_of_a_sampled_request_has_a_span_in_its_trace(collector)
     assert [span.name for span in parts] == [f"{service.name} {method}" for method in (ECHO, INLINE, FAIL)]
     assert {(span.trace_id.hex(), span.parent_span_id.hex()) for span in parts} == {(TRACE, REQUEST)}
     assert [attributes(span).get("error.type") for span in parts] == [None, None, failed.value.code]
-
-
-async def test_a_node_of_an_earlier_release_gets_no_trace_id(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would end the connection at a message that it does not know."""
-    hello, contexts = handshake.Hello, []
-
-    async def note(request: Request) -> bytes:
-        contexts.append(request.context)
-        return b""
-
-    monkeypatch.setattr(handshake, "Hello", lambda *fields, role, **_later: hello(*fields, role=role))
-    monkeypatch.setitem(SAMPLED, bytes.fromhex(REQUEST), bytes.fromhex(TRACE))
-    async with running(replace(RecordingService().service, handlers={ECHO: note})) as pair:
-        await (await pair.channel()).call(ECHO, b"", deadline=soon(), trace_id=REQUEST)
-    assert contexts == [b""]
 
 
 @pytest.mark.parametrize(

@@ -126,8 +126,8 @@ async def test_the_answer_of_a_deposed_leader_does_not_count():
     assert await answers(confirmation_on(others, [deposed]), deposed, [b"q"]) == [None]
 
 
-async def test_a_leader_with_an_older_program_is_not_asked_for_each_read(autojump_clock):
-    leader = Member(LEADER, error=Refused("NoSuchMethod", "no such method"))
+async def test_a_leader_that_fails_is_not_asked_for_each_read(autojump_clock):
+    leader = Member(LEADER, error=Refused("BadRequest", "not understood"))
     confirmation = confirmation_on([], [leader, Member(FOLLOWER), Member(FOLLOWER)])
     assert await answers(confirmation, leader, [b"a", b"b"]) + await answers(confirmation, leader, [b"c"]) == [None] * 3
     assert leader.calls == 1

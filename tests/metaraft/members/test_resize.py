@@ -11,7 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.local.sections import write_member_sections
 from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.members.resize import (
@@ -164,11 +164,11 @@ async def test_a_member_keeps_its_incarnation_at_a_new_address() -> None:
         await cluster.serves()
 
 
-async def test_the_members_are_fixed_below_level_3() -> None:
+async def test_the_members_are_fixed_until_the_level_is_raised() -> None:
     async with site(3, level=2) as cluster:
         incarnation = cluster.first.member[1].incarnation
         for change in (AddLearner(4, "4" * 32, "unix:s/4"), RemoveSlot(2), ChangeAddress(2, incarnation, "unix:s/x")):
-            with pytest.raises(Refused, match="feature level 3"):
+            with pytest.raises(Unavailable, match="until the metadata is upgraded"):
                 await cluster.operator.change_membership(change)
 
 

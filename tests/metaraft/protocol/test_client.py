@@ -275,9 +275,8 @@ async def test_a_full_member_is_not_retried(code: str) -> None:
         assert member.asked == 1
 
 
-@pytest.mark.parametrize("code", ["UnknownVersion", "BadCommand"])
-async def test_a_command_above_the_feature_level_is_refused_with_the_remedy(code: str) -> None:
-    member = Scripted(1, error(Refused(code, "this is not known here")))
+async def test_a_command_above_the_feature_level_is_refused_with_the_remedy() -> None:
+    member = Scripted(1, error(Refused("UnknownVersion", "this is not known here")))
     async with facing(member) as client:
         with pytest.raises(Refused, match="trilith level --raise") as refused:
             await client.commit(CreateBucket("b", "o", Replicated(3), region="eu-west-1"), deadline=soon())

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 import trio
 
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.messages import Method, encode
 from metaraft.protocol.queries import QueryRequest
@@ -42,7 +42,7 @@ class Echo:
 
 class Released:
     async def call(self, _method, _body, deadline):
-        raise Refused("NoSuchMethod", "of an earlier release")
+        raise Unavailable("NotConnected", "the member is down")
 
 
 async def test_a_failed_member_is_left_out_for_a_while_and_the_index_is_renewed(autojump_clock):

@@ -26,7 +26,7 @@ def started(applied, in_force):
         connect=lambda slot, _name, place: dialled.update({slot: str(place)}),
         close=lambda slot: dialled.pop(slot, None),
     )
-    config, store = Config(format=1, cluster_id="", member=MEMBERS), SimpleNamespace(membership=applied, level=3)
+    config, store = Config(format=1, cluster_id="", member=MEMBERS), SimpleNamespace(membership=applied)
     sync = MembershipSync(config, MEMBERS[0], "1", store, channels, callers=None, histories=None)
     sync.update_connections(in_force)
     return sync, dialled

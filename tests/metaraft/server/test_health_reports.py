@@ -126,9 +126,9 @@ def behind(one):
     return msgspec.structs.replace(one, is_behind=True)
 
 
-def test_only_current_followers_with_free_space_and_of_this_release_send_snapshots():
+def test_only_current_followers_with_free_space_send_snapshots():
     assert weighed(report("2.1"), report("3.1")).snapshot_sources({2: 0, 3: 1000}) == (2,)
-    for unfit in (report("2.1", short=True), report("2.1", level=3), behind(report("2.1")), report("2.0")):
+    for unfit in (report("2.1", short=True), behind(report("2.1")), report("2.0")):
         assert weighed(unfit, report("3.1")).snapshot_sources({2: 0, 3: 0}) == (3,)
 
 

@@ -23,8 +23,14 @@ def test_it_follows_a_wall_clock_that_agrees() -> None:
 def test_it_follows_a_wall_clock_that_jumps_ahead_by_a_second_per_second() -> None:
     clock = StateClock()
     clock.start_leading(0, now=0.0, wall_ms=1_000_000)
-    assert clock.advance_state_time_ms(1.0, 4_600_000) == 1_002_000
-    assert clock.advance_state_time_ms(3.0, 4_602_000) == 1_006_000
+    assert clock.advance_state_time_ms(1.0, 1_600_000) == 1_002_000
+    assert clock.advance_state_time_ms(3.0, 1_602_000) == 1_006_000
+
+
+def test_it_runs_at_real_speed_an_hour_from_the_wall_clock() -> None:
+    clock = StateClock()
+    clock.start_leading(0, now=0.0, wall_ms=1_000_000)
+    assert clock.advance_state_time_ms(1.0, 4_600_000) == 1_001_000
 
 
 def test_it_runs_at_half_speed_until_a_wall_clock_that_jumped_back_has_reached_it() -> None:

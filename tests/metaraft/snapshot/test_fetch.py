@@ -2,36 +2,36 @@
 after a valid one the process ends with a marker."""
 
 import contextlib
+import copy
 import errno
 import itertools
 from collections.abc import Callable
 from pathlib import Path
 
-import lmdb
 import msgspec
 import pytest
 import trio
 import trio.testing
-from blake3 import blake3
 
 from cluster.disk import Disk
 from cluster.errors import OutcomeUnknown, Unavailable
-from cluster.limits import MIB, Limits
+from cluster.limits import Limits
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import (
-    UNHASHED_OFFER_PREFIX,
     Method,
     SnapshotPiece,
     decode_snapshot_piece,
     decode_snapshot_request,
     encode,
 )
-from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot import fetch
+from metaraft.snapshot.batches import RowBatch
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import MARKER_FILE, RestartToInstall, fetched_snapshot_path, finish_snapshot_install
-from metaraft.snapshot.snapshot_file import HashingFileWriter
+from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.applier import DiskFailed
+from metaraft.storage.inspect import read_database_identity
 from tests.metaraft.databases import CLUSTER, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
 from tests.metaraft.snapshot.snapshot_files import create_snapshot
@@ -40,18 +40,21 @@ ENTRIES = 80
 
 
 class Leader:
-    """A leader of an earlier release, which sends a file. `spoil` may change or withhold a piece (by its number);
+    """A leader that sends batches of rows. `spoil` may change or withhold a batch (by the number of its request);
     `offers` are used one after the other, the last one repeatedly."""
 
     def __init__(self, folder: Path) -> None:
         store = new_store(folder / "leader")
         store.apply(list(itertools.islice(run(3), ENTRIES)))
-        self.file = folder / "copy"
-        self.snapshot = create_snapshot(store, self.file)
+        self.snapshot = create_snapshot(store, file := folder / "copy")
+        with open_snapshot(file) as txn:
+            rows, stored = list(txn.cursor()), read_database_identity(LmdbReader(txn), file)
+        groups = list(itertools.batched(rows, len(rows) // 20, strict=False))
+        self.batches = [RowBatch([], list(group), stored, 0.0, group is groups[-1]) for group in groups]
         self.facts = store.summarize()
         store.close()
         self.offers = [self.snapshot]
-        self.spoil: Callable[[int, bytes], bytes] = lambda number, piece: piece
+        self.spoil: Callable[[int, RowBatch], RowBatch] = lambda number, piece: piece
         self.asked = 0
         self.refused: list[str] = []
         self.under_way: set[int] = set()  # numbers of the offers that are not ready yet
@@ -72,14 +75,8 @@ class Leader:
                     raise Unavailable("CopyUnderWay", "the copy is being created")
                 return encode(self.offers.pop(0) if len(self.offers) > 1 else self.offers[0])
             case Method.SNAPSHOT_READ:
-                piece = decode_snapshot_piece(body)
-                if not piece.length:
-                    return b""
-                if piece.offset == self.snapshot.size and piece.blake3.startswith(UNHASHED_OFFER_PREFIX):
-                    return self.snapshot.blake3.encode()
-                self.read.append(piece)
-                content = self.file.read_bytes()[piece.offset : piece.offset + piece.length]
-                return self.spoil(len(self.read), content)
+                self.read.append(piece := decode_snapshot_piece(body))
+                return encode(self.spoil(len(self.read), self.batches[piece.offset]))
             case _:
                 self.done += 1
                 return b""
@@ -124,7 +121,7 @@ class Lagging:
         """Do what the next start does; the database must then be the leader's, and the log continue after it."""
         self.journal.close()
         journal = self.open_journal()
-        assert finish_snapshot_install(self.folder, journal, Disk()) == leader.snapshot
+        assert finish_snapshot_install(self.folder, journal, Disk()).set_hash == leader.snapshot.set_hash
         assert (journal.first_index, journal.last_index, journal.term_at(ENTRIES)) == (ENTRIES, ENTRIES, 1)
         store = open_store(self.folder / "store")
         facts = store.summarize()
@@ -135,11 +132,13 @@ class Lagging:
         journal.close()
 
 
+def with_changed_row(batch: RowBatch) -> RowBatch:
+    *others, (key, value) = batch.rows
+    return msgspec.structs.replace(batch, rows=[*others, (key, value[:-1] + bytes([value[-1] ^ 4]))])
+
+
 @pytest.fixture
-def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leader:
-    """A leader with a snapshot, which is read in many small pieces, a few of them written together."""
-    monkeypatch.setattr(fetch, "PIECE_BYTES", 10_000)
-    monkeypatch.setattr(fetch, "WRITE_BYTES", 30_000)
+def leader(tmp_path: Path) -> Leader:
     return Leader(tmp_path)
 
 
@@ -155,17 +154,14 @@ async def test_a_snapshot_is_fetched_marked_and_installed_by_the_next_start(
 ) -> None:
     await lagging.fetch()
     assert leader.done == 1
-    assert [piece.offset for piece in leader.read] == list(range(0, leader.snapshot.size, 10_000))
+    assert [piece.offset for piece in leader.read] == list(range(len(leader.batches)))
     lagging.install(leader)
 
 
 async def test_a_snapshot_corrupted_in_transfer_is_refused_and_fetched_again(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def flip(number: int, piece: bytes) -> bytes:
-        return piece[:-1] + bytes([piece[-1] ^ 4]) if number == 5 else piece
-
-    leader.spoil = flip
+    leader.spoil = lambda number, batch: with_changed_row(batch) if number == 5 else batch
     leader.under_way = {2}
     await lagging.fetch()
     assert (leader.asked, leader.done) == (3, 1)
@@ -177,9 +173,6 @@ async def test_a_snapshot_corrupted_in_transfer_is_refused_and_fetched_again(
 async def test_the_leader_is_informed_of_a_refused_snapshot_until_it_responds(
     leader: Leader, lagging: Lagging, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def flip(number: int, piece: bytes) -> bytes:
-        return b"?" + piece[1:] if number == 1 else piece
-
     real, lost = leader.call, [2]
 
     async def call(slot: int, method: Method, body: bytes, deadline: float) -> bytes:
@@ -188,7 +181,7 @@ async def test_the_leader_is_informed_of_a_refused_snapshot_until_it_responds(
             raise OutcomeUnknown("ConnectionLost", "the connection was lost")
         return answer
 
-    leader.spoil = flip
+    leader.spoil = lambda number, batch: with_changed_row(batch) if number == 5 else batch
     monkeypatch.setattr(lagging.fetcher, "_call", call)
     await lagging.fetch()
     blake3 = leader.snapshot.blake3
@@ -207,18 +200,10 @@ async def test_a_disk_error_during_verification_ends_the_member(
         await lagging.fetcher.run()
 
 
-async def test_a_piece_of_the_wrong_length_is_refused(
-    leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
-) -> None:
-    leader.spoil = lambda number, piece: piece + b"?" if number == 2 else piece
-    await lagging.fetch()
-    lagging.install(leader)
-
-
 async def test_an_interrupted_transfer_is_resumed(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def cut(number: int, piece: bytes) -> bytes:
+    def cut(number: int, piece: RowBatch) -> RowBatch:
         if number == 8:
             raise OutcomeUnknown("ConnectionLost", "the connection was lost")
         return piece
@@ -228,7 +213,7 @@ async def test_an_interrupted_transfer_is_resumed(
     assert leader.asked == 2
     offsets = [piece.offset for piece in leader.read]
     assert offsets.count(0) == 1
-    assert len(offsets) <= -(-leader.snapshot.size // 10_000) + 3  # unwritten pieces are read again
+    assert len(offsets) <= len(leader.batches) + fetch.BATCHES_PER_WRITE  # unwritten batches are read again
     lagging.install(leader)
 
 
@@ -256,13 +241,13 @@ async def test_a_transfer_that_filled_the_disk_restarts_when_there_is_space(
 ) -> None:
     with contextlib.ExitStack() as full:
 
-        def emptied(number: int, piece: bytes) -> bytes:
+        def emptied(number: int, piece: RowBatch) -> RowBatch:
             if leader.asked == 2:
                 full.close()
             return piece
 
         leader.spoil = emptied
-        full.enter_context(files_of_at_most(50_000))  # in the middle of the second write, of pieces 4 to 6
+        full.enter_context(files_of_at_most(leader.snapshot.size // 2))
         await lagging.fetch()
     assert leader.refused == ["", ""]
     assert [piece.offset for piece in leader.read].count(0) == 2
@@ -272,17 +257,17 @@ async def test_a_transfer_that_filled_the_disk_restarts_when_there_is_space(
 async def test_a_sync_that_found_the_disk_full_is_not_repeated_on_the_same_file(
     leader: Leader, lagging: Lagging, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    real, synced = HashingFileWriter.sync, list[HashingFileWriter]()
+    real, errors = fetch.write_row_batches_to_file, [OSError(errno.ENOSPC, "No space left on device")]
 
-    def sync(sink: HashingFileWriter) -> None:
-        synced.append(sink)
-        if len(synced) == 1:
-            raise OSError(errno.ENOSPC, "No space left on device")
-        real(sink)
+    def write(file: Path, batches: list[RowBatch]) -> int:
+        size = real(file, batches)
+        if batches[-1].is_last and errors:
+            raise errors.pop()
+        return size
 
-    monkeypatch.setattr(HashingFileWriter, "sync", sync)
+    monkeypatch.setattr(fetch, "write_row_batches_to_file", write)
     await lagging.fetch()
-    assert len(synced) == len(set(synced)) == 2
+    assert [piece.offset for piece in leader.read].count(0) == 2
     assert leader.refused == ["", ""]
     lagging.install(leader)
 
@@ -290,7 +275,7 @@ async def test_a_sync_that_found_the_disk_full_is_not_repeated_on_the_same_file(
 async def test_another_snapshot_is_fetched_from_its_start(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def gone(number: int, piece: bytes) -> bytes:
+    def gone(number: int, piece: RowBatch) -> RowBatch:
         if number == 8:
             raise Unavailable("NoSuchCopy", "this copy is not kept here any more")
         return piece
@@ -315,12 +300,13 @@ async def test_a_snapshot_that_cannot_be_installed_is_not_read(
     assert not leader.read
 
 
-@pytest.mark.parametrize("wrong", [{"index": ENTRIES + 1}, {"term": 2}, {"set_hash": "00" * 16}, {"blake3": "00" * 32}])
+@pytest.mark.parametrize("wrong", [{"index": ENTRIES + 1}, {"term": 2}, {"set_hash": bytes(16)}])
 @pytest.mark.exhaustive
-async def test_a_snapshot_that_differs_from_the_offer_is_never_marked(
+async def test_a_snapshot_that_differs_from_its_description_is_never_marked(
     leader: Leader, lagging: Lagging, wrong: dict[str, object], autojump_clock: trio.testing.MockClock
 ) -> None:
-    leader.offers = [msgspec.structs.replace(leader.snapshot, **wrong)]
+    last = leader.batches[-1]
+    leader.batches[-1] = msgspec.structs.replace(last, stored=copy.replace(last.stored, **wrong))
     await lagging.fetch_in_vain(lambda: leader.asked > 2)
     assert leader.read
     assert not leader.done
@@ -329,17 +315,7 @@ async def test_a_snapshot_that_differs_from_the_offer_is_never_marked(
 async def test_rows_missing_at_the_leader_are_detected_by_the_receiver(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    with (
-        lmdb.open(str(leader.file), subdir=False, lock=False, lib_version=LMDB_MAJOR, map_size=256 * MIB) as env,
-        env.begin(write=True) as txn,
-    ):
-        cursor = txn.cursor()
-        assert cursor.last()
-        cursor.delete()
-    size = leader.file.stat().st_size
-    leader.offers = [
-        msgspec.structs.replace(leader.snapshot, size=size, blake3=blake3(leader.file.read_bytes()).hexdigest())
-    ]
+    leader.batches[5].rows.pop()
     await lagging.fetch_in_vain(lambda: leader.asked > 2)
     assert not leader.done
 
@@ -347,7 +323,7 @@ async def test_rows_missing_at_the_leader_are_detected_by_the_receiver(
 async def test_a_member_that_has_caught_up_by_the_log_installs_no_snapshot(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def caught_up(number: int, piece: bytes) -> bytes:
+    def caught_up(number: int, piece: RowBatch) -> RowBatch:
         if number == 8:
             lagging.fetcher.set_snapshot_needed(2, needed=False)
         return piece
@@ -360,7 +336,7 @@ async def test_a_member_that_has_caught_up_by_the_log_installs_no_snapshot(
 async def test_entries_acknowledged_during_the_transfer_are_kept(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def acknowledge(number: int, piece: bytes) -> bytes:
+    def acknowledge(number: int, piece: RowBatch) -> RowBatch:
         if number == 8:
             for index in range(2, ENTRIES + 2):
                 lagging.journal.add(index, 0, b"from another leader")
@@ -370,14 +346,6 @@ async def test_entries_acknowledged_during_the_transfer_are_kept(
     leader.spoil = acknowledge
     await lagging.fetch_in_vain(lambda: leader.asked > 1)
     assert leader.done
-
-
-async def test_a_snapshot_whose_hash_comes_last_is_checked_by_it(leader, lagging, autojump_clock):
-    leader.offers = [msgspec.structs.replace(leader.snapshot, blake3=UNHASHED_OFFER_PREFIX)]
-    leader.spoil = lambda number, piece: piece[:4000] + b"?" + piece[4001:] if number == 1 else piece  # in no row
-    await lagging.fetch()
-    assert leader.refused == ["", UNHASHED_OFFER_PREFIX]
-    lagging.install(leader)
 
 
 async def test_followers_are_asked_before_the_leader(leader, lagging, autojump_clock):
@@ -403,5 +371,5 @@ async def test_a_snapshot_whose_log_was_released_is_given_up_with_a_reason(leade
 
     leader.spoil = release
     await lagging.fetch_in_vain(lambda: leader.asked > 1)
-    assert (len(leader.read), any(leader.refused)) == (3, False)
+    assert not any(leader.refused)
     assert "too little space to keep its log" in lagging.fetcher.progress(0).failure

@@ -158,7 +158,7 @@ async def test_a_member_gets_the_batches_of_a_changing_database_and_installs_the
         assert installed.verify_rows() == wanted
 
 
-async def test_a_member_of_an_earlier_release_gets_a_file_with_its_hash_in_the_offer(tmp_path):
+async def test_a_standby_gets_a_file_with_its_hash_in_the_offer(tmp_path):
     async with serving(tmp_path) as world:
         snapshot = await world.offer(in_batches=False)
         assert (snapshot.index, snapshot.term) == (ENTRIES, 1)
@@ -250,7 +250,7 @@ async def test_a_snapshot_ends_when_its_requester_has_it_or_is_silent(tmp_path, 
         assert [line["event"] for line in logs] == ["snapshot_fetched"]
 
 
-async def test_the_file_of_an_earlier_release_is_removed(tmp_path: Path) -> None:
+async def test_the_file_that_a_killed_member_left_is_removed(tmp_path: Path) -> None:
     (tmp_path / COPY_FILE).write_bytes(b"half of a copy")
     async with serving(tmp_path):
         await until(lambda: not (tmp_path / COPY_FILE).exists())

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import trio
 
-from cluster.config import FILE_NAME, Config
+from cluster.config import Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.members.operator import connect_to_members
@@ -328,17 +328,11 @@ async def test_a_member_is_replaced_under_writes_while_the_maps_are_nearly_full(
 
 
 @pytest.mark.long
-@pytest.mark.sample(
-    *(f"{way} it-{RELEASES[number].commit[:7]}" for way in ("to", "from") for number in (0, -1)), rest="soak"
-)
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit[:7])
 @pytest.mark.parametrize("old", [(3,), (1, 2)], ids=["to it", "from it"])
-async def test_snapshots_are_exchanged_with_an_earlier_release(tmp_path, release, old):
-    source = copy_program(release.commit, tmp_path / "release")
+async def test_snapshots_are_exchanged_with_the_latest_release(tmp_path, old):
+    source = copy_program(RELEASES[-1].commit, tmp_path / "release")
     program = f"import sys; sys.path.insert(0, {str(source)!r}); from metaraft.__main__ import main; sys.exit(main())"
-    async with running(msgspec.structs.replace(LIMITS, snapshot_bytes_per_s=None), level=1) as world:
-        file = trio.Path(world.config.base, FILE_NAME)
-        await file.write_text((await file.read_text()).replace("founding_level = 1", ""))  # unknown to the first one
+    async with running(msgspec.structs.replace(LIMITS, snapshot_bytes_per_s=None), level=RELEASES[-1].level) as world:
         for slot in old:
             await world.processes.kill(slot)
             world.processes.start(slot, program=world.releases.setdefault(slot, ["-c", program]))

@@ -16,7 +16,7 @@ from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.local.supervisor import hold_supervisor_lock
-from cluster.process import process_start_time
+from cluster.process import write_pid
 from tests.api.cli.local.host_facts import three_hosts
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
@@ -132,7 +132,7 @@ def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
     assert advice_for_unresponsive_cluster(tmp_path) == f"`trilith up {tmp_path}` starts it"
     (tmp_path / "run").mkdir()
-    (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {process_start_time(os.getpid())}")
+    write_pid(tmp_path / "run" / "supervisor.pid", os.getpid())
     assert f"`trilith status {tmp_path}`" in advice_for_unresponsive_cluster(tmp_path)
     (tmp_path / "run" / "api-1.stopped").touch()
     assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in advice_for_unresponsive_cluster(tmp_path)
