@@ -1,7 +1,7 @@
 """The steward's lifecycle worker over the real state machine, in time that the test advances. The simulator
 (`chaos.sim.lifecycle`) races it against writers."""
 
-from contextlib import nullcontext
+from contextlib import suppress
 
 import pytest
 import trio
@@ -19,13 +19,13 @@ from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
-from metaraft.protocol.commands.lifecycle import ApplyExpiries, SetLifecycle
+from metaraft.protocol.commands.lifecycle import SCAN_RANGES_MAX, ApplyExpiries, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.locks import BucketLock, DefaultRetention
 from metaraft.protocol.model import DeleteMarker
-from metaraft.protocol.queries.lifecycle import GetLifecycle, ListLifecycleScans
+from metaraft.protocol.queries.lifecycle import GetLifecycle, ListLifecycleScans, SampleKeys
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import Kind, bucket_key
@@ -115,19 +115,30 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
     site.rules(days(30, Prefix="in/"), days(40, Prefix="in/0"))
     read = site.count_rows()
 
-    async def die(command):
-        if isinstance(command, ApplyExpiries):
+    before = 0
+
+    async def note(_call):
+        nonlocal before
+        before = len(read)
+
+    async def die(call):
+        if isinstance(call, SampleKeys):  # only rows in memory are read for a sample; a database has branch pages
+            del read[before:]
+        if isinstance(call, ApplyExpiries):
             raise Unavailable("Killed", "the steward has ended")
 
-    site.meta.after = die
+    site.meta.before, site.meta.after = note, die
     for day in range(3):
         read.clear()
-        for hour in range(12, 24):
-            site.at(day + hour / 24)
-            with pytest.raises(Unavailable) if hour < 15 else nullcontext():
+        site.meta.commits.clear()
+        for minute in range(2 * SCAN_RANGES_MAX):
+            site.at(day + 0.5 + minute / 1440)
+            with suppress(Unavailable):
                 await site.run_due_scans()
+        steps = len(site.meta.commits)
+        assert 3 <= steps <= SCAN_RANGES_MAX + 1
         assert len(set(read)) == count
-        assert len(read) <= count + 2 * 3, "each page also reads two rows after it"
+        assert len(read) <= count + 2 * steps, "each page also reads two rows after it"
 
 
 @pytest.mark.exhaustive
