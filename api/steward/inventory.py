@@ -16,7 +16,6 @@ from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.inventory import ListInventories
-from metaraft.rows.schema import LEVEL
 lazy from api.steward.report_steps import ReportSteps
 
 _WAIT_S = 600.0
@@ -56,7 +55,7 @@ class InventoryReports:
     async def advance_due_inventories(self, epoch: int) -> bool:
         """Run one step of each inventory that is due, and return whether any made progress."""
         pages, now_ms = await self._meta.all_pages(ListInventories()), int(time.time() * 1000)
-        due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms, LEVEL)]
+        due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms)]
         if not due:
             return False
         steps, has_advanced = ReportSteps(*self._parts, epoch), False

@@ -74,7 +74,8 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     error: str = ""
     error_ms: int = 0
 
-    def is_due(self, date_ms: int, level: int = 1) -> bool:
-        """Return whether there is work at `date_ms`. From level 7 on, none is scheduled more than a period ahead."""
-        ahead_ms = max(1, self.definition.every_days) * DAY_MS + TOLERANCE_MS if level >= 7 else DUE_AHEAD_MS_MAX
+    def is_due(self, date_ms: int, ahead_ms: int | None = None) -> bool:
+        """Return whether there is work at `date_ms`. None is scheduled more than `ahead_ms` ahead, which by default is
+        one period."""
+        ahead_ms = ahead_ms or max(1, self.definition.every_days) * DAY_MS + TOLERANCE_MS
         return self.due_ms is not None and not date_ms < self.due_ms <= date_ms + ahead_ms

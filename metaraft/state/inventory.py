@@ -18,6 +18,7 @@ from metaraft.protocol.commands.inventory import (
     StartInventoryReport,
 )
 from metaraft.protocol.inventory import (
+    DUE_AHEAD_MS_MAX,
     INVENTORIES_MAX,
     INVENTORY_NAME_PATTERN,
     REPORT_FILES_MAX,
@@ -83,7 +84,7 @@ def start_inventory_report(counters: Counters, bucket: Bucket, command: StartInv
         return old
     if old.running is not None:
         return refused("ReportRunning", f"a report of the inventory {old.name!r} is being made; wait for its end")
-    if command.if_due and not old.is_due(date_ms, counters.state.level):
+    if command.if_due and not old.is_due(date_ms, DUE_AHEAD_MS_MAX if counters.state.level < 7 else None):
         return report_changed_error()
     taken = take_snapshot(counters, bucket, _report_snapshot_label(counters.revision(bucket.space) + 1))
     if isinstance(taken, Failed):

@@ -38,7 +38,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         report.add(severity, f"{text}: {one.error!r}", "inventory", "list", bucket.name, since_ms=one.error_ms)
     if len(failed) > NAMES_MAX:
         report.add("advice", f"{len(failed):,} inventories have errors in total")
-    due = [one for _, one in found if one.is_due(now_ms, space.level) and not one.error]
+    due = [one for _, one in found if one.is_due(now_ms) and not one.error]
     if due and not space.paused:
         listed = sum(one.running.objects for one in due if one.running)
         text = f"generating {plural(len(due), 'inventory report')}: {plural(listed, 'object')} listed"

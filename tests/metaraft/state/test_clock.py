@@ -214,4 +214,4 @@ def test_a_short_restart_before_a_wrong_date_adds_nothing_to_its_age():
 
 def test_a_daily_inventory_is_due_after_a_clock_that_was_some_days_ahead():
     inventory = Inventory("i", InventoryDefinition(b"", JobStarter("ann", "ann"), 1), START_MS + 5 * DAY_MS)
-    assert [inventory.is_due(START_MS + days * DAY_MS, 7) for days in (0, 4, 5)] == [True, False, True]
+    assert [inventory.is_due(START_MS + days * DAY_MS) for days in (0, 4, 5)] == [True, False, True]
