@@ -24,6 +24,4 @@ def openapi(api: str, cluster: SelectedCluster) -> None:
     trilith openapi operator > operator.json
     """
     with cluster.client() if api == "rest" else cluster.operator() as client:
-        if api == "rest":
-            client.calibrate_signer()  # an earlier release would treat a signed request for this path as an S3 request
         click.echo(msgspec.json.format(b"".join(client.call("GET", "/openapi.json").iter_pieces())))

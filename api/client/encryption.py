@@ -6,8 +6,6 @@ import hashlib
 from collections.abc import Mapping
 from pathlib import Path
 
-from api.client.http import Client
-from api.client.paths import bucket_path
 from cluster.errors import Refused
 from cluster.input_files import read_bytes
 from cluster.text import decode_text
@@ -56,17 +54,3 @@ def matches_requested_encryption(headers: Mapping[str, str], stored: Mapping[str
     if key is None:
         return stored is not None and stored["mode"] != "SSE-C"
     return stored == {"mode": "SSE-KMS", "key": key.rpartition("/")[2]}
-
-
-def require_encryption_support(client: Client, bucket: str) -> None:
-    """Check that the server supports encryption, if the client requests it.
-
-    Raises Refused (NotImplemented) if the server's release would ignore the headers.
-    """
-    if not client.encryption:
-        return
-    try:
-        client.call("GET", f"{bucket_path(bucket)}/encryption").body()
-    except Refused as error:
-        if error.code == "NoSuchPath":
-            raise Refused("NotImplemented", "the server's release cannot encrypt; upgrade the cluster") from None

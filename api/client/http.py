@@ -44,7 +44,7 @@ PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
 _TIMEOUT_S = 90.0  # idle timeout of a connection; the server's own timeouts are shorter
 _BACKOFF = Backoff(0.25, 10.0)
-_ADAPTATIONS_MAX = 3  # how often a refused request is re-signed; hosts behind one URL may differ in clock and release
+_ADAPTATIONS_MAX = 3  # how often a refused request is re-signed; hosts behind one URL may have different clocks
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -257,13 +257,13 @@ class Client:
         raise AssertionError("the last attempt must return or raise")
 
     def calibrate_signer(self) -> None:
-        """Send a harmless request to adapt signing to the server's clock and Trilith version. Call this before a
-        request that cannot be retried."""
+        """Send a harmless request to adapt signing to the server's clock. Call this before a request that cannot be
+        retried."""
         with suppress_refused("AccessDenied"):
             self.call("GET", "/buckets", query={"limit": "1"}).body()
 
     def _send_and_retry_authentication(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
-        """Send a request, and send it again if the server needs another form of authentication."""
+        """Send a request, and send it again with a new signature if the server refuses its time or its nonce."""
         for _ in range(_ADAPTATIONS_MAX * may_resend):
             with contextlib.suppress(_SignerAdapted):
                 return send()
@@ -365,7 +365,7 @@ class Client:
             if body is not None or not received.isclosed():
                 self.close()
             if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt_to_refused_signature(
-                self.endpoint, response.headers
+                response.headers
             ):
                 raise _SignerAdapted(refusal)
             raise refusal
@@ -375,7 +375,7 @@ class Client:
         self, method: str, target: str, headers: dict[str, str], *, has_body: bool
     ) -> tuple[dict[str, str], RequestKey | None]:
         """Return the signed headers for one attempt, and the encryption key if the body must be encrypted."""
-        return self._signer.sign(self.endpoint, method, target, headers, has_body=has_body)
+        return self._signer.sign(method, target, headers, has_body=has_body)
 
     def tls_context(self) -> ssl.SSLContext:
         """Return the TLS context for a new HTTPS connection."""
@@ -513,8 +513,8 @@ def _host_header(endpoint: str) -> str:
 
 
 class _SignerAdapted(Exception):
-    """Signals that the server refused a signature and the request signer has adapted to the server's clock or release,
-    so a retry may work. The exception's argument is the server's error."""
+    """Signals that the server refused a signature and the request signer has adapted to the server's clock, so a
+    retry may work. The exception's argument is the server's error."""
 
 
 class _ConnectionLost(Exception):

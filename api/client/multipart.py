@@ -184,7 +184,7 @@ def _require_file_fits_quotas(client: Client, target: Name, size: int) -> None:
     """Check that the file fits within all quotas. Raises Refused (QuotaExceeded) otherwise."""
     try:
         quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
-    except Refused:  # the user may not read the quotas, or the server runs an older release
+    except Refused:  # the user may not read the quotas
         return
     for quota in quotas:
         if quota.bytes_max is not None and quota.bytes + size > quota.bytes_max:

@@ -45,7 +45,7 @@ def find_remote_operator_settings(directory: str | None, endpoint: str | None) -
 def find_settings_for_port(access: ConnectionSettings, wanted: PortName) -> ConnectionSettings:
     """Return the connection settings for the `wanted` port of the cluster that `access` reaches.
 
-    A server that does not report its ports, such as an earlier release, is assumed to be the wanted port. Raises
+    A server that does not report its ports, such as a proxy that hides them, is assumed to be the wanted port. Raises
     Unavailable (CannotConnect) if the given URL is down, and Unavailable (PortClosed) if the wanted port is
     unreachable.
     """

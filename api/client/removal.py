@@ -42,7 +42,7 @@ def remove_objects(
 def _remove_objects_in_transaction(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
     """Delete all names in one transaction.
 
-    Returns False, and deletes nothing, if one name is refused or the cluster is too old for transactions.
+    Returns False, and deletes nothing, if one name is refused.
     """
     operations: list[AnyOperation] = [
         DeleteOperation(bucket=name.bucket, key=name.key, version_id=name.version, bypass=bypass) for name in names

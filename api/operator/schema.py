@@ -1,7 +1,7 @@
 """The JSON bodies of the operator API's requests and responses, shared by the server and the `trilith` command.
 
-The command must start quickly, so this module imports nothing slower than msgspec. A field that older servers do not
-send has a default. Fields are sent in the order in which they are declared.
+The command must start quickly, so this module imports nothing slower than msgspec. A new field needs a default, because
+the previous release does not send it. Fields are sent in the order in which they are declared.
 """
 
 from typing import Annotated, Any, Literal, Self
@@ -79,7 +79,7 @@ class MemberFacts(msgspec.Struct):
     * `host` is the address at which this process reaches the member. It is empty for a Unix socket.
     * `joining` means that the member was added, but does not count towards the quorum yet.
     * If the member itself has no free space for writes, `refusal` is the error code and `shortage` the description.
-    * `mirror` is null if the member is down, or runs a release without mirrors.
+    * `mirror` is null if the member is down.
     * `is_foreign` means that a different cluster responds at the member's address.
     * `sync_s` is the typical duration of an fsync on the member's drive.
     * `catch_up` is null unless the member lags far behind the leader.
@@ -222,8 +222,8 @@ class UnderReplicatedFacts(msgspec.Struct):
 class ServiceFacts(msgspec.Struct):
     """The status of an API process or a steward on any host.
 
-    `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`. From feature level 4 on, the background work is
-    divided into 64 partitions, and `slices` is the number that a steward works on.
+    `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`. The background work is divided into 64
+    partitions, and `slices` is the number that a steward works on.
     """
 
     name: str
@@ -661,7 +661,7 @@ class StatusFacts(msgspec.Struct):
     * `protection` is None while the metadata is unavailable.
     * `notes` contain information for administrators that does not affect the state.
     * `clock_unconfirmed_s` is `Clock.unconfirmed_wall_offset_ms` in seconds.
-    * `backups` is None below feature level 4.
+    * `backups` is None on a standby.
     * `role` is `primary`, `standby`, or `replaced` after the promotion of a standby.
     * `paused` is true for a restored cluster until it is resumed.
     * `at_risk` is true if one more failure can lose objects. `needs_failed_disks` is true if some objects cannot be

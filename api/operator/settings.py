@@ -146,8 +146,6 @@ def _find_overrides(config: Config) -> dict[str, str]:
 async def _apply_changes(running: Config, meta: Metadata, changes: list[SettingChange], call: Call) -> None:
     run, values = trio.to_thread.run_sync, dict[str, Any]()
     config, synced = await update_host_files(running, meta)
-    if synced is None and is_reachable_by_other_hosts(config):
-        raise Refused("LevelTooLow", "below feature level 3, run `trilith settings set` on each host")
     overrides, wanted = await run(_find_overrides, config), config
     for index, change in enumerate(changes):
         try:

@@ -56,7 +56,6 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
-from metaraft.protocol.queries.users import GetAccessKey
 
 KEYS_MAX = 200
 """The maximum number of access keys in one page of users, because each key costs a read.
@@ -276,9 +275,6 @@ async def read_user_details(
     permissions: tuple[str, ...] | None = None if user.account else ("all in its own account",)
     for access_key in access_keys:
         try:
-            if not meta.access_revision:  # members at feature level 1 may not support policies
-                keys.append(_key_details((await read(meta, GetAccessKey(access_key), call)).key))
-                continue
             found = await read(meta, GetIdentity(access_key), call)
         except Refused as error:
             if error.code != "NoSuchAccessKey":

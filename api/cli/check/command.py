@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import click
-import msgspec
 
 from api.cli.options import TEXT, directory_argument, endpoint_option, json_option, load_cluster_config, yes_option
 from api.cli.output import confirm, print_json, print_message
@@ -27,7 +26,7 @@ from api.operator.admin.check.lost import plan_lost_object_deletion
 from api.operator.admin.check.text import describe_affected_objects
 from api.operator.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
 from api.runtime.http.timestamps import iso_time_in_seconds
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import Refused, Unavailable
 
 POLL_S = 5.0
 
@@ -88,7 +87,7 @@ def check(
             )
         sys.exit(_print_remote_check_outcome(*wait_for_latest_check(find_operator_port_settings(directory, endpoint))))
     _require_valid_check_options(read, endpoint, delete_lost=delete_lost)
-    request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
+    request = CheckRequest(read, repair, "json" if as_json else "text", restart)
     printer = _CheckPrinter(as_json=as_json)
     if read:
         parse_name(read)  # refuses an invalid BUCKET[/PREFIX] in --read before any request is sent
@@ -188,10 +187,8 @@ def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, Che
 
 
 def _fetch_latest_check(access: ConnectionSettings) -> LatestCheck:
-    # Earlier releases do not have the route that returns the latest check.
-    with Client(access) as client, suppress_refused("MethodNotAllowed"):
+    with Client(access) as client:
         return decode(client.call("GET", "/checks"), LatestCheck)
-    return LatestCheck()
 
 
 @contextmanager
@@ -199,6 +196,6 @@ def _stop_check_on_interrupt(access: ConnectionSettings) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        with Client(access, timeout_s=POLL_S, attempts=1) as client, suppress_refused("MethodNotAllowed"):
+        with Client(access, timeout_s=POLL_S, attempts=1) as client:
             client.call("DELETE", "/checks")
         raise

@@ -95,7 +95,7 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the storage classes with their disks and space."""
     classes = decode(cluster.operator().call("GET", "/status"), StatusFacts).classes
     if not classes:
-        raise Unavailable("NoQuorum", "the cluster reports no classes: it has no quorum, or runs an older release")
+        raise Unavailable("NoQuorum", "the cluster reports no classes, because it has no quorum")
     if as_json:
         print_json(classes)
     else:

@@ -9,7 +9,6 @@ from api.client.http import decode
 from api.client.progress import escape_for_terminal
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.hosts import describe_down_host
-from cluster.errors import Refused
 from cluster.text import human_bytes
 
 
@@ -18,8 +17,6 @@ from cluster.text import human_bytes
 def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the hosts with their state, disks and members."""
     facts = decode(cluster.operator().call("GET", "/status"), StatusFacts)
-    if not facts.hosts:
-        raise Refused("NotImplemented", "the cluster runs an earlier release; `trilith status` shows its hosts")
     if as_json:
         print_json(facts.hosts)
         return

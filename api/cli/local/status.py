@@ -98,7 +98,7 @@ def _fetch_and_print_status(
     if remote is None:
         facts["processes"] = list(local_process_states(existing_cluster_directory(folder)))
     if as_json:
-        # The operator API sends 0 for replica counts that are unknown, because older clients reject null.
+        # The operator API sends 0 for replica counts that are unknown, because its schema has integers there.
         if "replicas" in facts.get("unknown", ()):
             facts["under_replicated"] |= {"lost": None, "unreachable": None}
         print_json(facts)  # the raw JSON, so that fields added by newer servers are printed too
@@ -175,13 +175,8 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
 
 def _collect_status_findings(facts: StatusFacts) -> list[Finding]:
     """Return the findings (problems, advice and informational messages) that the server reports, plus those that the
-    command derives itself.
-
-    An API process of release 0.1.0 sends `reasons` and `notes` instead of findings. Its `notes` may describe failures,
-    so they are shown as advice.
-    """
-    older = [*(Finding("degraded", text) for text in facts.reasons), *(Finding("advice", text) for text in facts.notes)]
-    found = [*(facts.findings or older)]
+    command derives itself."""
+    found = [*facts.findings]
     if facts.level_max > facts.level:
         text = f"level {facts.level_max} is available: trilith level --raise (after all hosts are upgraded)"
         found.append(Finding("advice", text))
@@ -255,8 +250,6 @@ def _standby_status_lines(facts: StatusFacts) -> Iterator[str]:
 def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a line for each backup destination, and a hint if there is no full backup."""
     if facts.backups is None:
-        if 0 < facts.level < 4:
-            yield "backup: not recorded below level 4"
         return
     for one in facts.backups:
         kind = "incomplete" if one.lost_chunks else "full" if one.full else "only metadata"

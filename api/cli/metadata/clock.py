@@ -8,7 +8,6 @@ from api.cli.options import dir_option, json_option, load_cluster_config, yes_op
 from api.cli.output import confirm, print_json, print_message
 from api.host.session import run_with_members
 from api.runtime.http.timestamps import iso_time_in_seconds
-from cluster.errors import Refused
 from metaraft.members.operator import CHANGE_TIMEOUT_S, MembershipClient
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.commands.steward import ConfirmClock, Touch
@@ -56,6 +55,5 @@ async def _refresh_and_read_clock(operator: MembershipClient, first: ConfirmCloc
     deadline = trio.current_time() + CHANGE_TIMEOUT_S
     await operator.client.commit(first or Touch(), deadline=deadline)
     found = (await operator.client.read(GetSpace(), deadline=deadline)).space.clock
-    if found is None:
-        raise Refused("NotImplemented", "this command needs feature level 3 or higher; run `trilith level --raise`")
+    assert found is not None, "a commit sets the clock"
     return found

@@ -94,7 +94,7 @@ def _poll_trace_pages(client: Client, query: dict[str, str], seconds: float) -> 
 def _missing_request_warnings(page: TracePage, known: set[str]) -> Iterator[str]:
     for name in page.unreachable:
         if name not in known:
-            yield f"the requests of {name} are missing: it is down, cannot be reached, or runs an earlier release"
+            yield f"the requests of {name} are missing: it is down, or cannot be reached"
     for name, count in page.dropped.items():
         yield f"{name} has dropped {plural(count, 'request')} from the trace; use a filter to reduce the volume"
     if page.gap:

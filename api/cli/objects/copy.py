@@ -31,7 +31,6 @@ from api.cli.options import (
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_or_file_name
 from api.client import listings, multipart, names, objects, parts
-from api.client.encryption import require_encryption_support
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.paths import bucket_path
@@ -226,7 +225,6 @@ def _copy_inside_store(
                 (names.parse_name_with_key(source, version), names.copy_destination(names.parse_name(target), source))
             )
         warn(leading_slash_warning(names.parse_name(target).key))
-        require_encryption_support(client, names.parse_name(target).bucket)
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
         for origin, goal in pairs:
             copied.append(

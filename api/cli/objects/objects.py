@@ -25,7 +25,6 @@ from api.cli.options import (
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_object_name
 from api.client import comparison, listings, multipart, names, objects, parts
-from api.client.encryption import require_encryption_support
 from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client
 from api.client.name_collisions import NameCollisionGuard
@@ -124,7 +123,6 @@ def upload(
             return multipart.put_file(access, client, file, name, progress, sent, options, notices.append)
 
         warn(leading_slash_warning(names.parse_name(target).key))
-        require_encryption_support(client, names.parse_name(target).bucket)
         if source == "-":
             name = names.parse_name_with_key(target)
             stored.append(

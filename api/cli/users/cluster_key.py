@@ -2,8 +2,8 @@
 
 A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
 stored secrets are encrypted again with it. The previous key is kept, and still decrypts temporary credentials. So every
-process can decrypt every secret, even while the hosts are changed one after another. From feature level 3 on, each step
-is distributed to all hosts (`api.host.sharing`).
+process can decrypt every secret, even while the hosts are changed one after another. Each step is distributed to all
+hosts (`api.host.sharing`).
 """
 
 import secrets
@@ -38,9 +38,9 @@ from cluster.local.sections import lock_file_for_change
 from cluster.ports import parse_listen_address
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
+from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
@@ -81,8 +81,8 @@ def show(directory: str | None, as_json: bool) -> None:
 @cluster_key.command()
 @dir_option("the cluster")
 def add(directory: str | None) -> None:
-    """Generate the next cluster key, without using it yet. Only a multi-host cluster below feature level 3 needs this
-    step.
+    """Generate the next cluster key, without using it yet. You need this step only while `trilith status` reports that
+    the keys of a host are not registered.
 
     Copy the key file to the other hosts, then run `trilith cluster-key rotate` on each host.
     """
@@ -106,7 +106,8 @@ def rotate(directory: str | None) -> None:
     config = load_cluster_config(directory)
     file = _cluster_key_path(config)
     with lock_file_for_change(file.with_name(f"{file.name}.lock")):
-        _run_with_metadata_client(config, lambda meta: _require_feature_level(meta, config))
+        # Fails before the key file changes if the cluster is not running.
+        _run_with_metadata_client(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace()))
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         # An earlier rotation of the cluster key may have been interrupted after it switched to the new key.
@@ -162,9 +163,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         if not keys.previous:
-            # Having no previous key is not an error here, because scripts for earlier releases run this command on
-            # every host.
-            if sharing.is_shared:
+            if sharing.is_shared:  # the command may have run on another host
                 click.echo(f"{_cluster_key_display_path(config)} has no previous key")
                 return
             raise Refused("NoFormerKey", f"{_cluster_key_display_path(config)} has no previous key")
@@ -202,9 +201,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
 def _store_previous_keys_in_backups(config: Config) -> None:
     """Store the previous cluster keys in each full backup now, because the backup's next run may come after those keys
     are removed."""
-    found = _run_with_metadata_client(
-        config, lambda meta: MetaCalls(meta, config.timings).read_or_default(ListBackups(), BackupsFound())
-    )
+    found = _run_with_metadata_client(config, lambda meta: MetaCalls(meta, config.timings).read(ListBackups()))
     is_paused = _run_with_metadata_client(
         config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())
     ).space.paused
@@ -254,13 +251,6 @@ async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -
             await calls.commit(ReplaceSealedSecrets(dict(batch)))
         count += len(changed)
     return count + await reseal_targets(calls, sealer, print_message) + await reseal_named_keys(calls, sealer)
-
-
-async def _require_feature_level(meta: AccessMetadata, config: Config) -> None:
-    await MetaCalls(meta, config.timings).read(ListUsers(limit=1))
-    if not meta.access_revision:  # the revision counter of users and permissions exists only from feature level 2 on
-        message = "replacing the cluster key needs feature level 2 or higher; run `trilith level --raise`"
-        raise Refused("LevelTooLow", message)
 
 
 async def _find_other_hosts(meta: Metadata, config: Config) -> list[str]:

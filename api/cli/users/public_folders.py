@@ -46,16 +46,12 @@ def make_folder_private(client: Client, name: Name, *, as_json: bool) -> None:
     sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
     report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
     exposures = report.get("folder_still_public", ())
-    if "was_public" not in report:  # a server of an earlier release reports only on the entire bucket
-        exposures = [*report.get("still_public", ())]
-        if report["access"] != "private":
-            exposures.append({"by": f"the access mode {report['access']}", "certain": True})
     if certain := [one for one in exposures if one["certain"]]:
         remedy = f"; to remove that access, run {certain[0]['remedy']}" if "remedy" in certain[0] else ""
         raise Refused("StillPublic", f"{closed} is still public through {certain[0]['by']}{remedy}")
     if as_json:
         print_json(report)
-    was_public = report.get("was_public", True)
+    was_public = report["was_public"]
     result = "is closed to the public, with exceptions" if exposures else "is private again"
     print_message(
         f"{escape_for_terminal(closed)} {result if was_public else 'was not a public folder, so nothing has changed'}"

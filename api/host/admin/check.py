@@ -46,7 +46,7 @@ def run_check(
     unknown bucket.
     """
     options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair))
-    with open_saved_progress(config.path(config.run), options, restart=request.restart is True) as marks:
+    with open_saved_progress(config.path(config.run), options, restart=request.restart) as marks:
         if marks.continued_ms:
             observer.notice(
                 f"continuing the check that began at {iso_time_in_seconds(marks.continued_ms)}; "

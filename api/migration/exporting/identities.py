@@ -59,8 +59,7 @@ async def read_identities(site: TargetCluster) -> ClusterIdentities:
     """Read the users with their secret keys, the KMS keys that only some users may use, and the data that this cluster
     has taken over from MinIO.
 
-    Raises Refused (LevelTooLow) if the cluster's feature level is too low, and Unavailable if the metadata cannot be
-    read.
+    Raises Unavailable if the metadata cannot be read.
     """
     restricted, after, more = set[str](), "", True
     while more:

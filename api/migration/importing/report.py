@@ -22,6 +22,7 @@ NAMES_MAX = 1000
 LOST_LOCKS = "retention and legal holds of objects"
 LOST_ACLS = "access control lists of objects"
 LOST_ENCRYPTION = "server-side encryption of objects"
+"""Only the record of an import by release 0.5.0 or earlier can list this loss."""
 
 _RATE_WINDOW_S = 30.0
 """The approximate time window over which the transfer rate is averaged."""

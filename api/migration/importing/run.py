@@ -32,14 +32,13 @@ from api.protocols.rest.schema import BucketEntry, QuotaList
 from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes
 from metaraft.protocol.model import CODED_BYTES_MIN
-from metaraft.protocol.originals import ORIGINALS_LEVEL
 
 JOBS_DEFAULT = 8
 JOBS_MAX = 64
 
 _UNKNOWN_CAPACITY_NOTICE = (
-    "this access key cannot read the cluster's free space and feature level, "
-    "so the plan cannot tell whether the copies will fit and keep their version ids; check `trilith status`"
+    "this access key cannot read the cluster's free space, "
+    "so the plan cannot tell whether the copies will fit; check `trilith status`"
 )
 
 _ROW_BYTES = 500
@@ -147,7 +146,7 @@ def plan_import(
             for plan in (each for each in planned if each.objects and not each.error):
                 if capacity is None or capacity.free_bytes is None:
                     plan.differences.append(_UNKNOWN_CAPACITY_NOTICE)
-                if obstacle := _reason_ids_are_not_kept(writer, plan.name, capacity):
+                if obstacle := _reason_ids_are_not_kept(writer, plan.name):
                     plan.not_supported.append(f"{plan.name}: {NEW_IDS_NOTICE}: {obstacle}")
             return Plan(planned, describe_space_shortage(writer, capacity, [*planned]))
 
@@ -236,15 +235,8 @@ def _require_bucket(client: S3Client, name: str) -> None:
         raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
 
 
-def _reason_ids_are_not_kept(target: S3Client, name: str, capacity: RoomFacts | None) -> str:
-    if get_versioning(target, name) is not None:
-        return why_original_headers_unsupported(target, name)
-    if capacity is not None and capacity.level < ORIGINALS_LEVEL:
-        return (
-            f"this cluster is at feature level {capacity.level}, but keeping ids and dates requires level "
-            f"{ORIGINALS_LEVEL}"
-        )
-    return ""
+def _reason_ids_are_not_kept(target: S3Client, name: str) -> str:
+    return "" if get_versioning(target, name) is None else why_original_headers_unsupported(target, name)
 
 
 def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, ImportRecord] | None) -> BucketPlan:
@@ -286,8 +278,7 @@ class _ServerInfo(msgspec.Struct):
 
 
 def read_capacity(access: ConnectionSettings) -> RoomFacts | None:
-    """Return this cluster's free space, redundancy settings and feature level. Return None if the access key may not
-    read the status, or if the cluster runs an earlier release."""
+    """Return this cluster's free space and default redundancy, or None if the access key may not read the status."""
     try:
         # An empty region makes the server treat the requests as calls to the MinIO-compatible admin API.
         with S3Client(access, region="") as target:

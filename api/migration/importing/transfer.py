@@ -48,7 +48,6 @@ from api.migration.importing.direct import VERIFIED_HEADER
 from api.migration.importing.listing import NULL, Version, head_version
 from api.migration.importing.metadata import ENCRYPTION, build_copy_headers
 from api.migration.importing.record import ImportRecord
-from api.migration.importing.report import LOST_ENCRYPTION
 from api.protocols.s3.formats.locks import HOLD, MODE, lock_headers
 from api.protocols.s3.formats.originals import QUIET, original_attributes_header
 from api.runtime.http.storage_classes import STORAGE_CLASS
@@ -156,7 +155,7 @@ class Transfer:
     def __post_init__(self) -> None:
         self._path = s3_path(self.bucket, self.version.key)
         self._version_query = {"versionId": self.version.version_id} if self.versioned else {}
-        self._drops_encryption = self._drops_storage_class = self._drops_checksum = False
+        self._drops_storage_class = self._drops_checksum = False
         self._commit_headers = {
             **self.condition,
             **(original_attributes_header(self.original) if self.original else {}),
@@ -177,10 +176,7 @@ class Transfer:
                 except _WrongChecksum:
                     self._drops_checksum = True
                 except Refused as error:
-                    is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
-                    if error.code == "NotImplemented" and is_of_target and not self._drops_encryption:
-                        self._drops_encryption = True  # this cluster's feature level does not support encryption
-                    elif error.code == "InvalidStorageClass" and not self._drops_storage_class:
+                    if error.code == "InvalidStorageClass" and not self._drops_storage_class:
                         self._drops_storage_class = True
                     elif error.code == "BadDigest":
                         raise self._mismatch_error("its content does not match its MD5 or its checksum") from error
@@ -308,9 +304,6 @@ class Transfer:
                 headers.update(
                     lock_headers(Lock(_EXPIRED_RETENTION if self._has_expired_retention else retention, hold))
                 )
-        if self._drops_encryption:
-            headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
-            lost.append(LOST_ENCRYPTION)
         if self._drops_storage_class and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lost.append("storage classes that this cluster does not have")

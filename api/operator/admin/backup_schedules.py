@@ -4,12 +4,12 @@ from api.operator.admin.action import Admin
 from api.operator.admin.schema import ListedSchedule, ScheduleList
 from api.runtime.http.timestamps import iso_time_in_seconds
 from metaraft.protocol.commands.backups import ForgetBackup, SetBackupSchedule
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 
 
 async def list_schedules(admin: Admin) -> ScheduleList:
     """List each backup schedule with its last successful run and its next run."""
-    found, paused = await admin.meta.read_or_default(ListBackups(), BackupsFound()), (await admin.read_space()).paused
+    found, paused = await admin.meta.read(ListBackups()), (await admin.read_space()).paused
     schedules = [
         ListedSchedule(
             destination=record.destination,
@@ -30,7 +30,7 @@ async def remove_schedule(admin: Admin, destination: str, *, forget: bool) -> No
 
     Raises Refused (NoSuchSchedule) if there is nothing to remove.
     """
-    records = (await admin.meta.read_or_default(ListBackups(), BackupsFound())).records if forget else ()
+    records = (await admin.meta.read(ListBackups())).records if forget else ()
     if not any(one.destination == destination and one.schedule is None for one in records):
         await admin.meta.commit(SetBackupSchedule(destination, None))
     if forget:

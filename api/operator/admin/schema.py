@@ -108,7 +108,7 @@ class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     read: Annotated[str, msgspec.Meta(max_length=1100, pattern=r"^([^./\x00][^\x00]*)?$")] | None = None
     repair: bool = False
     format: Literal["text", "json"] = "text"
-    restart: bool | msgspec.UnsetType = msgspec.UNSET  # omitted by default, because earlier releases reject the field
+    restart: bool = False
 
 
 type CheckState = Literal["ok", "differences", "incomplete"]

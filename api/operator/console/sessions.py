@@ -4,8 +4,7 @@ user.
 A session has no permissions of its own. Each request is given the session's credentials, and is then authorized like
 any other request. A session therefore stops working when its access key is removed, is deactivated or gets a new
 secret, when its role is deleted, or when it expires. No process stores session state, so each request of a browser may
-go to a different host. From feature level 4, the metadata records the sessions that were signed out, and each request
-checks those records.
+go to a different host. The metadata records the sessions that were signed out, and each request checks those records.
 """
 
 import secrets
@@ -36,7 +35,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.sign_outs import ID_BYTES, SignOut
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import ListAccessKeys
-from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
+from metaraft.protocol.queries.sign_outs import GetSignOuts
 
 _SEAL_CONTEXT = "console cookie"
 """The text that a session cookie's encryption is bound to, in place of an access key. Access keys contain no spaces, so
@@ -166,9 +165,8 @@ class Sessions:
         """Revoke the session on all hosts. The browser's cookie is removed even if the revocation fails."""
         response = Response(204)
         try:
-            with suppress_refused("Unauthorized", "LevelTooLow"):
+            with suppress_refused("Unauthorized"):
                 command = _sign_out_command(await self._require_session(request))
-                await self._meta.require_level(command.level_min, "signing out")
                 await self._meta.commit(command, deadline=request.deadline)
         except (Unavailable, OutcomeUnknown) as error:
             message = f"this browser is signed out, but a copy of its cookie may stay valid: {error.message}"
@@ -201,7 +199,7 @@ class Sessions:
         )
         until = trio.current_time() + _DIAGNOSTIC_TIMEOUT_S if is_diagnosis else request.deadline
         try:
-            found = await MetaCalls(self._meta, until=until).read_or_default(GetSignOuts(command.owner), SignOuts())
+            found = await MetaCalls(self._meta, until=until).read(GetSignOuts(command.owner))
         except Unavailable:
             if is_diagnosis:
                 return session

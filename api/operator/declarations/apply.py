@@ -53,9 +53,8 @@ class _TableEntry(NamedTuple):
 async def apply_declaration_to_cluster(site: TargetCluster, declaration: Declaration, *, plan: bool) -> ApplyResult:
     """Apply a declaration to the cluster, and return the changes. With `plan`, only compute the changes.
 
-    Raises Refused (InvalidDeclaration, LevelTooLow) before any change. After other errors, some changes may be applied.
+    Raises Refused (InvalidDeclaration) before any change. After other errors, some changes may be applied.
     """
-    await site.meta.require_level(4, "`trilith apply`")
     planner = _DeclarationPlanner(dataclasses.replace(site, meta=DryRunMetadata(site.meta), warnings=[]))
     await planner.run(declaration)
     raise_if_problems(planner.problems)

@@ -18,9 +18,8 @@ KINDS: tuple[ResourceKind[Any], ...] = (BUCKETS, USERS, KEYS, GROUPS, ROLES, POL
 async def export_cluster_declaration(site: TargetCluster, *, with_secrets: bool = False) -> ExportResult:
     """Return a declaration of all declarable resources of the cluster, omitting default values.
 
-    Raises Refused (LevelTooLow) below feature level 4, and Unavailable if the metadata cannot be read.
+    Raises Unavailable if the metadata cannot be read.
     """
-    await site.meta.require_level(4, "`trilith export`")
     tables: dict[str, Fields] = {kind.name: {} for kind in KINDS}
     for kind in KINDS:
         for name in await kind.names(site):

@@ -31,7 +31,7 @@ from api.runtime.workers.tasks import ScheduleBackup, run_task_in_subprocess
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from metaraft.protocol.commands.backups import BackupRecord, BackupSchedule, SetBackupSchedule
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 
 START_WAIT_S = 30.0
 """How long a request waits for its backup to begin. The process first checks the destination, which may hang."""
@@ -161,7 +161,7 @@ def _decode_restore_request(started: StartedProcess) -> BackupGet:
 
 
 async def _find_record(admin: Admin, destination: str) -> BackupRecord:
-    records = (await admin.meta.read_or_default(ListBackups(), BackupsFound())).records
+    records = (await admin.meta.read(ListBackups())).records
     return next((one for one in records if one.destination == destination), BackupRecord(destination))
 
 

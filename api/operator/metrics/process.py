@@ -65,7 +65,7 @@ class ProcessMetrics(msgspec.Struct):
     """The metrics of one API process.
 
     `latencies_s` is the average time to the first byte of its recent reads, by disk. `events` counts the cluster events
-    that it has observed, by kind. A process of an older release sends no `events`.
+    that it has observed, by kind.
     """
 
     name: str

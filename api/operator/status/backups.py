@@ -10,7 +10,7 @@ from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 
 LATE_S = 300
 """The delay after which a scheduled backup that no host has started is reported as overdue. Within this delay, every
@@ -60,11 +60,8 @@ _DESTINATION_METRICS: tuple[MetricDefinition[BackupFacts], ...] = (
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Add the state of the backups to each destination to the status report. Below feature level 4, backups are not
-    recorded."""
-    found = await survey.calls.read_or_default(ListBackups(), BackupsFound())
-    if not found.is_recorded:
-        return
+    """Add the state of the backups to each destination to the status report."""
+    found = await survey.calls.read(ListBackups())
     now_ms = found.now_ms
     if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
         now_ms = max(now_ms, int(1000 * time.time()))  # the cluster's clock stops while the metadata is read-only

@@ -10,7 +10,6 @@ from api.operator.schema import ClassFacts, StatusFacts
 from api.operator.status.codings import read_redundancy_schemes_in_use
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
-from cluster.errors import Refused
 from cluster.planner.text import describe_metadata_risk
 from cluster.text import plural
 from metaraft.protocol.classes import STANDARD, describe_disk_shortage, pool_disks, writable_disks
@@ -41,11 +40,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Report STANDARD and the other storage classes, and a problem for each class that lacks disks or rejects
     writes."""
     facts, statuses, others = survey.facts, survey.statuses, space.classes.values()
-    try:
-        total = (await survey.calls.read(GetUsage())).usage
-    # A metadata leader that runs Trilith's first release reports neither total usage nor storage classes.
-    except Refused:
-        return
+    total = (await survey.calls.read(GetUsage())).usage
     standard = DefinedClass(
         StorageClass(STANDARD, Replicated(survey.config.copies)),
         max(0, total.bytes - sum(one.bytes for one in others)),

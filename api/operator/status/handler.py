@@ -134,8 +134,8 @@ Additional findings are only counted."""
 _NOT_NULLABLE = {"crowded": "protection", "wrong_zones": "protection", "clock_unconfirmed_s": "lifecycle"} | {
     name: name for name in ("codings", "classes", "notifications", "edges")
 }
-"""The fields that are omitted from the status while their section is unknown, because the `trilith` command of release
-0.1.0 rejects null there."""
+"""The fields that are omitted from the status while their section is unknown, because the schema does not allow null
+there."""
 
 _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")

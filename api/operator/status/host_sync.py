@@ -9,9 +9,7 @@ from api.steward.host_sync.registration import SyncState, own_peer_check, read_s
 from api.steward.host_sync.sharing import APPLIED_FILE, hosts_not_up_to_date
 from cluster.node_keys.host_keys import reload_config
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
-
-_NOT_LOCKED_OUT = "a host that was removed is not locked out"
+from metaraft.protocol.node_keys import HostState
 
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
@@ -19,21 +17,19 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     facts = survey.facts
     if len(facts.hosts) > 1 or len(own_peer_check(survey.config).current_registry().recipients) > 1:
         names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
-        report_out_of_sync_hosts(await read_sync_state(reload_config(survey.config), survey.meta), names, report)
+        if synced := await read_sync_state(reload_config(survey.config), survey.meta):
+            report_out_of_sync_hosts(synced, names, report)
 
 
-def report_out_of_sync_hosts(synced: SyncState | None, nodes: Collection[str], report: SectionReport) -> None:
+def report_out_of_sync_hosts(synced: SyncState, nodes: Collection[str], report: SectionReport) -> None:
     """Report each host whose keys or shared files are out of date.
 
-    `nodes` are the names of the cluster's processes. `synced` is None below feature level 3.
+    `nodes` are the names of the cluster's processes.
     """
-    if synced is None:
-        report.add("advice", f"{_NOT_LOCKED_OUT} below feature level {NODE_KEYS_LEVEL}", "level", "--raise")
-        return
     if not synced.registry.enforced:
         missing = sorted({*nodes} - {entry.key.name for entry in synced.registry.entries})
         waits = f"the keys of {', '.join(missing)} are registered" if missing else "all members and disks respond"
-        report.add("advice", f"{_NOT_LOCKED_OUT} until {waits}; each host must run this release")
+        report.add("advice", f"a host that was removed is not locked out until {waits}")
     states = {state.recipient: state for state in synced.hosts}
     late = {name: hosts_not_up_to_date(synced, {name: version}) for name, version in synced.files.versions.items()}
     for entry in synced.registry.recipients:

@@ -90,9 +90,7 @@ async def _read_host_logs(survey: StatusInputs, host: HostFacts, wanted: LogFilt
     ]
     for call in [partial(search_logs_as_json, survey.config)] if host is survey.facts.own_host else calls:
         try:
-            found = msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
+            return msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
         except TrilithError as error:
-            reason = "it runs an earlier release" if error.code == "NoSuchMethod" else error.message
-        else:
-            return found if found.audit == wanted.audit else HostLog(unreadable=["it runs an earlier release"])
+            reason = error.message
     return HostLog(unreadable=[reason])

@@ -32,7 +32,7 @@ from cluster.text import plural
 from cluster.work_folder import server_folders
 from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import ErasureCoded, Replicated, Scheme, SpaceInfo, scheme_for_part
-from metaraft.protocol.zones import ZONES_LEVEL, Zones
+from metaraft.protocol.zones import Zones
 
 _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 
@@ -105,7 +105,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
     sites = _locations_with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
-    cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
+    cluster = ClusterLayout(members, disks, copies, carried, classes)
     folders = {
         name: str(enclosing_minio_folder(Path(one.path)))
         for one in server_folders(survey.config.base)
@@ -220,14 +220,13 @@ class ClusterLayout:
     """The layout of a cluster: the host, drive and zone of each member and disk, and the redundancy schemes that they
     must support.
 
-    `copies` is the default number of replicas, and `level` the highest feature level that all members support.
-    `codings` maps each erasure coding scheme for which there are enough disks to the names of its buckets.
+    `copies` is the default number of replicas. `codings` maps each erasure coding scheme for which there are enough
+    disks to the names of its buckets.
     """
 
     members: Sequence[DiskLocation]
     disks: Sequence[DiskLocation]
     copies: int
-    level: int
     codings: Mapping[ErasureCoded, Sequence[str]] = field(default_factory=dict)
     classes: Mapping[str, Scheme] = field(default_factory=dict)
     without_weight: frozenset[bytes] = frozenset()
@@ -252,9 +251,8 @@ class ClusterLayout:
         if 2 * len(members) >= len(self.members):
             return f"the metadata has no quorum without {join_names([site.name for site in members])}"
         disks = {site.disk_id: site.name for site in lost if site.disk_id}
-        by_zone = self.level >= ZONES_LEVEL
         pools = {site.disk_id: site.pool for site in self.disks if site.pool}
-        zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks}, pools)
+        zones = Zones({site.disk_id: site.zone for site in self.disks}, pools)
         scheme, names = Replicated(self.copies), join_names([*disks.values()])
         writable = disks.keys() - self.without_weight
         if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & writable) for one in self.replicated_schemes):

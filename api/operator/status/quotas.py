@@ -53,7 +53,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     report.add_metrics(_QUOTAS, quotas, kind="kind", name="name")
     usage = {}
     for bucket in ("", *survey.config.metrics.buckets):
-        with suppress(Refused):  # the bucket does not exist, or the metadata leader runs Trilith's first release
+        with suppress(Refused):  # the bucket does not exist
             usage[bucket] = await survey.calls.read(GetUsage(bucket))
     report.add_metrics(_USAGE, [usage.pop("")] if "" in usage else [])
     report.tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items()]))

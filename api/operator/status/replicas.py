@@ -43,7 +43,7 @@ from cluster.local.restored import unfinished_restore_source
 from cluster.text import plural
 from metaraft.protocol.commands.backups import BackupRun
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
 
@@ -73,7 +73,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
         text = f"{phrase_chunks_have(under_replicated.lost)} {lack}; {_describe_lost_objects(facts.lost_objects)}"
-        recorded = (await survey.calls.read_or_default(ListBackups(), BackupsFound())).full_backups
+        recorded = (await survey.calls.read(ListBackups())).full_backups
         if backups := _backups_to_search_for_lost_objects(lost or LostObjects(), recorded):
             (name, run), *other_backups = backups
             saved = f"The backup in {name} has the objects up to {iso_time_in_seconds(run.began_ms)}"

@@ -117,7 +117,7 @@ async def _report_bucket_replication(
 
 async def _steward_with_backlog(survey: StatusInputs, link: Link) -> str | None:
     """Return the name of a steward that has versions to send for this replication of a bucket to a target, or None."""
-    for holder, share in (await survey.read_once_per_poll(read_steward_partitions) or {}).items():
+    for holder, share in (await survey.read_once_per_poll(read_steward_partitions)).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder
     return None

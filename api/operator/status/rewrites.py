@@ -9,7 +9,7 @@ from api.operator.status.slices import read_steward_partitions
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.rewrites import ListQueuedRewrites, ListRewrites, RewritesFound
+from metaraft.protocol.queries.rewrites import ListQueuedRewrites, ListRewrites
 
 _BUCKETS: MetricDefinition[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be rewritten.", float)
 _SUMS: tuple[MetricDefinition[RewriteFacts], ...] = (
@@ -54,7 +54,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
 
 async def read_rewrites(survey: StatusInputs) -> list[RewriteFacts]:
     """Return the rewrite progress of each bucket that has versions to rewrite."""
-    found = await survey.calls.read_or_default(ListRewrites(), RewritesFound({}))
+    found = await survey.calls.read(ListRewrites())
     return [
         msgspec.convert(asdict(one) | {"bucket": name}, RewriteFacts) for name, one in sorted(found.buckets.items())
     ]
@@ -62,7 +62,7 @@ async def read_rewrites(survey: StatusInputs) -> list[RewriteFacts]:
 
 async def _steward_with_backlog(survey: StatusInputs, bucket: str) -> str | None:
     """Return the name of a steward that has versions of the bucket to rewrite, or None."""
-    for holder, share in (await survey.read_once_per_poll(read_steward_partitions) or {}).items():
+    for holder, share in (await survey.read_once_per_poll(read_steward_partitions)).items():
         if (await survey.calls.read(ListQueuedRewrites(bucket, limit=1, epoch=share.epoch))).versions:
             return holder
     return None

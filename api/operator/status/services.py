@@ -84,8 +84,7 @@ def list_services(
     """Return the API processes and stewards in the configuration of this host or of any daemon's host.
 
     `reports` has each daemon's latest report. A process is `up` if a daemon receives its polls, and `down` if none does
-    although one has listened for long enough. Otherwise it is `unknown`: the daemons have just started, are down, or
-    run a release that does not report.
+    although one has listened for long enough. Otherwise it is `unknown`: the daemons have just started, or are down.
     """
     roles = {node.name: "api" for node in config.api} | {node.name: "steward" for node in config.steward}
     hosts = defaultdict[str, set[str]](set)

@@ -1,7 +1,7 @@
 """The status section for the division of repair, rewrite and replication work among the stewards."""
 
 from api.operator.schema import ServiceFacts
-from api.operator.status.report import SectionReport, StatusInputs, join_names
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.slices import ListStewardShares
@@ -19,8 +19,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 
     A steward that is down is reported separately.
     """
-    if (shares := await survey.read_once_per_poll(read_steward_partitions)) is None:
-        return
+    shares = await survey.read_once_per_poll(read_steward_partitions)
     stewards = [one for one in survey.facts.services if one.role == "steward"]
     for one in stewards:
         one.slices = 0 if one.state == "down" else shares.get(one.name, NO_SHARE).slices.bit_count()
@@ -35,11 +34,9 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
             f"no steward works on {free} of {SLICES} partitions of the background work, "
             "so work such as replication is delayed"
         )
-        if absent := [one.name for one in running if one.name not in shares]:
-            text += f"; {join_names(absent)} may need an upgrade"
         report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
 
 
-async def read_steward_partitions(survey: StatusInputs) -> dict[str, Share] | None:
-    """Return the partitions of the background work that are assigned to each steward, or None below feature level 4."""
-    return (await survey.calls.read(ListStewardShares())).shares
+async def read_steward_partitions(survey: StatusInputs) -> dict[str, Share]:
+    """Return the partitions of the background work that are assigned to each steward."""
+    return (await survey.calls.read(ListStewardShares())).shares or {}

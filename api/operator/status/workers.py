@@ -55,11 +55,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     if silent := [service.name for service in running if service.name not in by_process]:
         # Reported only as advice, not as a problem: this is normal during a rolling upgrade, which waits for the state
         # `ok` before each step.
-        report.add(
-            "advice",
-            f"the state of the workers is not known for {join_names(silent)} (just started, "
-            "or running an earlier release)",
-        )
+        report.add("advice", f"the state of the workers is not known for {join_names(silent)} (just started)")
     elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_work_stalled():
         report.add_stalled("no steward holds the lease, so no background work is done")
     report.add_metrics(_WORKERS, facts.workers, service="process", worker="name")

@@ -10,7 +10,6 @@ import trio
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from metaraft.rows.schema import LEVEL
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 
@@ -43,7 +42,7 @@ def as_root(*options: str, **variables: str) -> Trilith:
 
 
 @asynccontextmanager
-async def commands(stewards: int = 0, level: int = LEVEL) -> AsyncIterator[tuple[Trilith, WholeCluster]]:
+async def commands(stewards: int = 0) -> AsyncIterator[tuple[Trilith, WholeCluster]]:
     """The command, and the cluster that it uses."""
-    async with running_cluster(stewards=stewards, level=level) as cluster, served(cluster) as access:
+    async with running_cluster(stewards=stewards) as cluster, served(cluster) as access:
         yield as_root(AWS_ENDPOINT_URL=access.endpoint), cluster

@@ -2,16 +2,13 @@
 
 from unittest.mock import patch
 
-import pytest
-
 from api.client import objects
 from tests.api.cli.served import commands
 from tests.api.protocols.s3.permissions.users import allow, user
 
 
-@pytest.mark.parametrize(("level", "alone"), [(3, 0), (2, 16)], ids=["transactions", "too old for them"])
-async def test_objects_are_deleted_in_batches_where_the_cluster_can(level, alone) -> None:
-    async with commands(level=level) as (trilith, cluster):
+async def test_objects_are_deleted_in_batches() -> None:
+    async with commands() as (trilith, cluster):
         await trilith("mb", "box")
         await trilith("bucket", "set", "box", "--versioning")
         for key in "aabcde":
@@ -23,7 +20,7 @@ async def test_objects_are_deleted_in_batches_where_the_cluster_can(level, alone
             assert (await trilith("rm", "-r", "box")).stderr == "removed 5 objects\n"
             assert (await trilith("ls", "box")).stdout == ""
             assert '"objects_removed": 6' in (await trilith("bucket", "remove", "-r", "box", "--json")).stdout
-        assert one.call_count == alone
+        assert one.call_count == 0
         await trilith("stat", "box", code=3)
 
 

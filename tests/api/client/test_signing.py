@@ -17,14 +17,13 @@ from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from cluster.errors import Refused
 from tests.api.cli.served import commands
-from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, error, scripted
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import SECRET, running_cluster
 from tests.seeded import random_bytes
 
 OBJECT = "/buckets/default/objects/a"
-EARLIER_RELEASE = answering(
+ASKS_FOR_SECRET = answering(
     401, error("InvalidCredentials"), headers='WWW-Authenticate: Bearer realm="trilith"\r\nConnection: close\r\n'
 )
 
@@ -141,27 +140,8 @@ async def test_an_old_signature_is_refused_and_a_client_with_a_wrong_clock_adapt
         assert await call(access, "GET") == b"again"
 
 
-def test_a_claim_to_be_an_earlier_release_does_not_get_the_secret_without_tls():
-    with scripted(EARLIER_RELEASE) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
-        with pytest.raises(Refused, match="TRILITH_SEND_SECRET=1"):
+def test_a_server_that_asks_for_the_secret_does_not_get_it():
+    with scripted(ASKS_FOR_SECRET) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
+        with pytest.raises(Refused):
             client.call("GET", "/buckets")
         assert [seen.signed_with for seen in script.seen] == ["AK:SK"]
-
-
-@pytest.mark.parametrize("is_local", [False, True])
-def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(monkeypatch, tmp_path, is_local):
-    monkeypatch.setenv(signing.SEND_SECRET_VARIABLE, "" if is_local else "1")
-    with scripted(EARLIER_RELEASE, answering(200)) as script:
-        with Client(
-            ConnectionSettings(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)
-        ) as client:
-            client.send_json("POST", "/users", {})
-        assert (script.seen[1].header("Authorization"), script.seen[1].body) == ("Bearer AK:SK", b"{}")
-
-
-def test_an_earlier_release_gets_the_secret_over_tls(tmp_path):
-    context, ca_cert = plain_certificates(tmp_path)
-    with scripted(EARLIER_RELEASE, answering(200), tls=context) as script:
-        with Client(ConnectionSettings(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))) as client:
-            client.send_json("POST", "/users", {})
-        assert (script.seen[0].signed_with, script.seen[1].header("Authorization")) == ("AK:SK", "Bearer AK:SK")

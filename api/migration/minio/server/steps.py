@@ -54,9 +54,7 @@ def store_notification_targets(targets: dict[str, TargetFields], config: Config,
                 client.send_json("POST", "/targets", target | {"name": name}).body()
             except Refused as error:
                 message = f"the MINIO_NOTIFY_ variables of {name} cannot be applied: {error.message}"
-                if error.code != "LevelTooLow":  # an upgraded server raises its feature level only after startup
-                    raise Refused(error.code, message) from error
-                print_message(f"warning: {message}")
+                raise Refused(error.code, message) from error
 
 
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
@@ -79,7 +77,7 @@ def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -
             suppress_refused("NamedKeyExists"),
         ):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
-    except Refused as error:  # the name is invalid in Trilith, or the cluster's feature level is too low
+    except Refused as error:  # the name is invalid in Trilith
         print_message(f"warning: the encryption key named in MINIO_KMS_SECRET_KEY was not created: {error.message}")
     if config.path(config.identity.cluster_key).is_relative_to(config.base):
         print_message(

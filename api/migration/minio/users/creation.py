@@ -274,7 +274,7 @@ def _fetch_account_id(access: ConnectionSettings) -> str:
 
 def _normalize_policy(document: str) -> object:
     """Return a normalized form of a policy, for comparison. It is based on the policy as translated from MinIO's
-    syntax, because a cluster at a lower feature level has stored only that translation."""
+    syntax, because an import by an earlier release may have stored only that translation."""
     return _lists_to_sets(json.loads(parse(document, "identity").translation or document))
 
 

@@ -21,7 +21,7 @@ from api.operator.admin.check.trace import find_referencing_objects, listed_vers
 from api.operator.admin.check.verification import Verification, VerificationTotals
 from api.steward.orphans import orphan_scan_partition_count
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import TrilithError, suppress_refused
+from cluster.errors import TrilithError
 from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import ChunkReferences
@@ -195,9 +195,7 @@ class MetadataDiskComparison:
             for chunk_key, fault in self._faults.items()
             if fault.is_under_replicated and fault.good >= fault.required
         }
-        # At feature level 1, a disk cannot be removed from a chunk's row, so the bad replicas stay in the report.
-        with suppress_refused("LevelTooLow"):
-            await check.unlist_surplus_bad_replicas(excess)
+        await check.unlist_surplus_bad_replicas(excess)
         others = {chunk_key: fault for chunk_key, fault in self._faults.items() if chunk_key not in excess}
         self._faults = others | await check.find_chunk_faults(excess)
 

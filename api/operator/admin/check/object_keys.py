@@ -67,10 +67,6 @@ async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None)
     query = FindOutdatedKeys(used, named=True, bucket_id=bucket_id, prefix="" if scope is None else scope.key)
     admin.progress.start("decrypting keys", None)
     async for page in meta.pages(query, throttled):
-        for encryption in () if page.names else page.rows.values():
-            read.unchecked[(encryption.list_key or encryption.key).name] = (
-                "the leader runs an older release that does not support this check"
-            )
         waiting = iter([(one, page.rows[row]) for row, one in page.names.items()])
         async with open_unwrapping_nursery() as nursery:
             for _ in range(CONCURRENT_REWRAPS):

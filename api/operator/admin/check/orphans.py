@@ -18,8 +18,8 @@ from api.steward.orphans import PAGE_CHUNKS, SWEEP_INTERVAL_HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
-from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.chunks import FindOrphans
 
 OVERDUE_SWEEP_INTERVALS = 2
 """The number of orphan sweep intervals after which the steward should have deleted an orphan."""
@@ -79,11 +79,6 @@ async def find_old_orphans(
             for chunk_id, file in zip(orphans, files, strict=True)
             if file is not None and file.age_s > old_s
         }
-        # Look up the chunk's row for each possible replica count, because members of older releases do not report which
-        # chunks the metadata has.
-        for copies in range(1, COPIES_MAX + 1) if sizes else ():
-            for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)))).chunks:
-                del sizes[chunk_id]
         found.replicas += len(sizes)
         found.bytes += sum(sizes.values())
         found.chunk_ids += [chunk_id.hex() for chunk_id in sizes][: LISTED_MAX - len(found.chunk_ids)]

@@ -47,7 +47,7 @@ from metaraft.protocol.commands.steward import RecordUnderReplicated
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
-from metaraft.protocol.slices import SLICES, SLICES_LEVEL
+from metaraft.protocol.slices import SLICES
 
 RECHECKS = 2
 """How many times a difference between the metadata and the disks is checked again, each time after a pause of
@@ -175,7 +175,7 @@ class ReplicaCheck:
         query = ListChunks(disks=() if self._without is None else (self._without,))
         scanned, progress = self.scanned, self._admin.progress
         if scanned.cursors is None:
-            is_divided = space.level >= SLICES_LEVEL and (await self._meta.read(query)).cursor is not None
+            is_divided = (await self._meta.read(query)).cursor is not None
             scanned.cursors = [(number, b"") for number in range(SLICES)] if is_divided else [(None, b"")]
         progress.start("chunks", space.repair.chunks or None if space.repair and self._without is None else None)
         progress.add(scanned.chunks)
@@ -260,7 +260,7 @@ class ReplicaCheck:
         Does nothing if the scan left out a part of the cluster. `before` is the `SpaceInfo` from before the scan.
         """
         if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
-            with suppress(Refused, Unavailable):  # the commit fails at feature level 1, and on read-only drives
+            with suppress(Refused, Unavailable):  # the commit fails on read-only drives
                 await self._meta.commit(RecordUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
 
     async def run(self, *, repair: bool = False) -> dict[ChunkKey, ChunkFault]:
@@ -367,8 +367,6 @@ class ReplicaCheck:
         The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes
         only if it still lists all disks that have just confirmed a replica. A corrupt replica is removed only after one
         of the confirmed replicas was verified, because its valid blocks may otherwise be needed.
-
-        Raises Refused (LevelTooLow) at feature level 1.
         """
         quarantined = await find_quarantined_replicas(
             tuple(self._disks.values()), self._timings, self._record_unresponsive_disk

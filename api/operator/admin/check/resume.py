@@ -16,13 +16,13 @@ from api.operator.admin.check.consistency import check_consistency
 from api.steward.orphans import PAGE_CHUNKS
 from cluster.text import plural
 from metaraft.protocol.commands.steward import ResumeCluster
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.chunks import FindOrphans
 from metaraft.protocol.queries.inventory import ListInventories
-from metaraft.protocol.queries.rewrites import ListRewrites, RewritesFound
-from metaraft.protocol.queries.targets import ListTargets, TargetsFound
+from metaraft.protocol.queries.rewrites import ListRewrites
+from metaraft.protocol.queries.targets import ListTargets
 
 
 class PausedWork(msgspec.Struct, frozen=True):
@@ -86,14 +86,14 @@ async def _list_paused_outbound_work(admin: Admin) -> list[PausedWork]:
         group_subscriptions_by_target(await read_feeds(meta)),
     )
     addresses = {}
-    for target in (await meta.read_or_default(ListTargets(), TargetsFound(()))).targets:
+    for target in (await meta.read(ListTargets())).targets:
         addresses[target.name] = f"{_server_url(target.url)}/{target.bucket}".rstrip("/")
         named = f"{target.name} ({addresses[target.name]})"
         if buckets := tuple(link.bucket for link in links if link.target == target.name):
             work.append(PausedWork("replication", buckets, named))
         if buckets := tuple(feed.bucket for feed, _ in subscribed.get(target.name, ())):
             work.append(PausedWork("notifications", buckets, named))
-    for record in (await meta.read_or_default(ListBackups(), BackupsFound())).records:
+    for record in (await meta.read(ListBackups())).records:
         if record.schedule is not None:
             address = addresses.get(record.destination.removeprefix("target:").partition("/")[0])
             work.append(PausedWork("scheduled backups", (), record.destination + (f" ({address})" if address else "")))
@@ -117,7 +117,7 @@ async def _list_paused_internal_work(admin: Admin) -> list[PausedWork]:
         "lifecycle rules": [one.name for page in buckets for one in page.buckets if one.lifecycle],
         "scheduled snapshots and snapshot expiry": [one.bucket.name for page in summaries for one in page.pasts],
         "inventory reports": sorted({bucket.name for page in inventories for bucket, _ in page.inventories}),
-        "rewrites": sorted((await meta.read_or_default(ListRewrites(), RewritesFound({}))).buckets),
+        "rewrites": sorted((await meta.read(ListRewrites())).buckets),
     }
     work = [PausedWork(kind, tuple(names)) for kind, names in by_kind.items() if names]
     return [*work, PausedWork("garbage collection")]

@@ -30,7 +30,7 @@ from api.runtime.workers.throttle import throttled
 from api.steward.repair.decoding import encode_fragments, read_stripe
 from api.steward.repair.located import LocatedChunk
 from chunkd.protocol.client import ChunkClient, Verdict
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import TrilithError, Unavailable
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
@@ -209,7 +209,7 @@ class Verification:
                 try:
                     verdicts = await self._verify_files_with_retries(node, left)
                 except TrilithError as error:
-                    self._unread[disk_id] = UnverifiedReplicas(name, _describe_error(error))
+                    self._unread[disk_id] = UnverifiedReplicas(name, f"{error.code}: {error.message}")
                 else:
                     for chunk, verdict in zip(left, verdicts, strict=False):
                         self._record_replica_result(chunk, name, verdict)
@@ -254,19 +254,10 @@ class Verification:
         bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
         listed, query = self._listed, ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
         async for page in self._meta.pages(query, throttled):
-            # Filter by bucket and prefix here, because a member of an earlier release lists the references of all
-            # buckets.
-            within = [one for one in page.references if one.bucket == scope.bucket and one.key.startswith(scope.key)]
-            new = {(one.scheme, chunk_id) for one in within for chunk_id in one.chunk_ids} - listed
+            new = {(one.scheme, chunk_id) for one in page.references for chunk_id in one.chunk_ids} - listed
             if len(listed) < REMEMBERED_MAX:
                 listed |= new
             chunks: list[ListedChunk] = []
             for scheme, chunk_ids in batches_by_scheme(sorted(new, key=lambda chunk_key: chunk_key[1])):
                 chunks += await read_chunk_rows(self._meta, scheme, chunk_ids)
             yield chunks, page.cursor
-
-
-def _describe_error(error: TrilithError) -> str:
-    if isinstance(error, Refused) and error.code == "NoSuchMethod":
-        return "the chunk daemon runs an older release, which cannot verify on request; upgrade its host"
-    return f"{error.code}: {error.message}"

@@ -90,8 +90,7 @@ async def apply_disk_change(admin: Admin, plan: DiskChangePlan, *, force: bool =
         capacity = min(plan.capacity, sys.maxsize)
         # Commit the new capacity before sending it to the chunk daemon, because the steward applies the capacity that
         # is in the metadata.
-        if (await admin.read_space()).level >= Disk.added["capacity"]:
-            await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
+        await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
         await node.set_capacity(capacity, deadline=trio.current_time() + SET_CAPACITY_TIMEOUT_S)
     if plan.command is not None:
         await admin.meta.commit(plan.command)

@@ -6,17 +6,16 @@ import trio
 
 from api.cli.jobs import following
 from metaraft.rows import jobs
-from metaraft.rows.schema import LEVEL
 from tests.api.cli.served import commands
 from tests.api.protocols.rest.jobs.site import JobCluster
 
 
 @asynccontextmanager
-async def with_steward(monkeypatch, level=LEVEL):
+async def with_steward(monkeypatch):
     """The command and the site, with batches of two keys."""
     monkeypatch.setattr(jobs, "STEPS_MAX", 2)
     monkeypatch.setattr(following, "POLL_S", 0.01)
-    async with commands(level=level) as (trilith, cluster), trio.open_nursery() as nursery:
+    async with commands() as (trilith, cluster), trio.open_nursery() as nursery:
         site = JobCluster(cluster)
         site.steward = trio.Lock()
 

@@ -10,7 +10,7 @@ from tests.api.cli.jobs.running import with_steward
 
 @pytest.mark.slow
 async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypatch):
-    async with with_steward(monkeypatch, level=3) as (trilith, site):
+    async with with_steward(monkeypatch) as (trilith, site):
         await site.put("my%20a/changed", "my%20a/deleted", "my%20a/equal", "other")
         await site.snapshot()
         await site.put("my%20a/changed", "my%20a/new%1B", "other", data=b"bad")
@@ -36,10 +36,6 @@ async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypat
         assert [(await trilith("cat", f"photos/{key}")).stdout for key in ("my a/changed", "other")] == ["good", "bad"]
         await trilith(*shlex.split(undo.partition(": trilith ")[2]), "--yes")
         assert (await trilith("cat", "photos/my a/changed")).stdout == "bad"
-
-        await trilith("bucket", "set", "photos", "--quota-objects", "1")
-        stderr = (await trilith(*restore, "--yes", code=8)).stderr
-        assert "trilith: 2 keys skipped (2 QuotaExceeded):\n  my a/changed: QuotaExceeded: " in stderr
 
 
 async def test_a_clone_is_listed_followed_and_cancelled(monkeypatch):

@@ -15,30 +15,35 @@ KEYS = [f"a/{number}" for number in range(10)]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("level", "restored"), [(3, 6), (4, 10)])
-async def test_a_restore_under_a_quota(level, restored, monkeypatch):
-    async with with_steward(monkeypatch, level) as (trilith, site):
+async def test_a_restore_needs_no_free_quota(monkeypatch):
+    async with with_steward(monkeypatch) as (trilith, site):
         await trilith("bucket", "set", "photos", "--quota", "100")
         await site.put(*KEYS, data=b"123456")
         await site.snapshot()
         await trilith("rm", "-r", "photos")
         restore = ("bucket", "restore", "photos", "--to", "good", "--json")
         planned = json.loads((await trilith(*restore, "--plan")).stdout)["counts"]
-        done = json.loads((await trilith(*restore, "--yes", code=0 if restored == 10 else 8)).stdout)["counts"]
-        assert (planned, done["created"]) == (done, restored)
+        done = json.loads((await trilith(*restore, "--yes")).stdout)["counts"]
+        assert (planned, done["created"]) == (done, 10)
 
 
-@pytest.mark.parametrize(("level", "examined_s", "code"), [(3, 60, 1), (4, 0, 8)])
-async def test_a_folder_moves_into_a_quota_whole_or_not_at_all(level, examined_s, code, monkeypatch):
+@pytest.mark.parametrize(
+    ("examined_s", "code", "text"),
+    [
+        (60, 1, "QuotaExceeded: nothing was changed"),
+        (0, 8, "trilith: 1 key skipped (1 QuotaExceeded):\n  a/9: QuotaExceeded: "),
+    ],
+)
+async def test_a_folder_moves_into_a_quota_whole_or_not_at_all(examined_s, code, text, monkeypatch):
     monkeypatch.setattr(listings, "LISTING_S", examined_s)
-    async with with_steward(monkeypatch, level) as (trilith, site):
+    async with with_steward(monkeypatch) as (trilith, site):
         await site.put(*KEYS)
         await trilith("bucket", "set", "default", "--quota", "39")
         move = ("mv", "-r", "photos/a", "default/a")
         planned = await trilith(*move, "--plan")
         assert "skip    a/9: QuotaExceeded" in planned.stdout
         assert "would move nothing, because 1 key" in planned.stderr
-        assert "QuotaExceeded" in (await trilith(*move, code=code)).stderr
+        assert text in (await trilith(*move, code=code)).stderr
         assert [*await site.contents()] == KEYS
         await trilith("bucket", "set", "default", "--quota", "40")
         await trilith(*move)

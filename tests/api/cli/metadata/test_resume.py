@@ -46,10 +46,9 @@ async def test_nothing_is_sent_or_deleted_until_the_cluster_is_resumed(run):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [1, 4])
-async def test_lost_objects_need_a_choice_while_orphans_may_have_their_content(run, level, monkeypatch):
+async def test_lost_objects_need_a_choice_while_orphans_may_have_their_content(run, monkeypatch):
     monkeypatch.setattr("api.operator.admin.check.replicas.SETTLE_S", 0)
-    async with watched(1, restored=True, level=level) as w:
+    async with watched(1, restored=True) as w:
         files = w.files()
         content = files[0].read_bytes()
         for file in files:

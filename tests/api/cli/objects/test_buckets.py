@@ -45,8 +45,10 @@ def test_a_bucket_is_shown_with_missing_disks() -> None:
         "  versioning off",
         "  access public-read, and 2 other statements in its policy (`trilith policy show`)",
     ]
-    older, denied = answering(404, error("NoSuchPath")), answering(403, error("AccessDenied"))
-    with scripted(json_response(**FACTS, converting=False, disks=3), older, denied) as script:
+    denied = answering(403, error("AccessDenied"))
+    with scripted(
+        json_response(**FACTS, converting=False, disks=3), json_response(quotas=[]), denied, denied
+    ) as script:
         assert json.loads(run_on(script, "bucket", "show", "box", "--json").stdout)["copies"] == 3
 
 

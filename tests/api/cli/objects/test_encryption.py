@@ -8,9 +8,7 @@ import pytest
 from api.client import multipart, parts
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from tests.api.cli.objects.scripted import run_on
 from tests.api.cli.served import commands
-from tests.api.client.http_script import answering, error, scripted
 from tests.api.core.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64
 
 
@@ -78,9 +76,3 @@ async def test_an_upload_in_parts_resumes_and_stores_no_key(tmp_path, monkeypatc
         assert json.loads((await trilith(*line)).stdout)["stored"][0]["resumed_parts"] == 1
         await trilith("get", "default/large", "fetched", "--customer-key", "raw")
         assert (tmp_path / "fetched").read_bytes() == data
-
-
-def test_nothing_is_sent_to_a_release_that_would_ignore_the_request_for_encryption():
-    with scripted(answering(404, error("NoSuchPath"))) as script:
-        assert "cannot encrypt" in run_on(script, "put", "in/a", "box/a", "--encrypt").stderr
-    assert len(script.seen) == 1

@@ -130,13 +130,6 @@ async def test_a_plan_lists_what_would_go_and_changes_nothing(monkeypatch):
         await trilith("lifecycle", "plan", "default", code=3)
 
 
-async def test_a_cluster_at_level_2_has_no_rules_and_says_why():
-    async with running_cluster(level=2) as cluster:
-        path = "/buckets/default/lifecycle"
-        assert [(await cluster.call(method, path)).status for method in ("GET", "DELETE")] == [404, 204]
-        assert (await cluster.call("PUT", path, JSON.encode())).json["code"] == "LevelTooLow"
-
-
 @pytest.mark.parametrize(
     "part",
     [

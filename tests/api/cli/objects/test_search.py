@@ -2,16 +2,7 @@
 
 import json
 
-import pytest
-from werkzeug.exceptions import NotFound
-
-from api.protocols.rest.app import rest_app
-from api.protocols.rest.search import find_objects
-from api.runtime.openapi.operations import ANY_KEY, described, openapi_operation_of
-from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from metaraft.protocol.queries.objects import FindObjects
-from metaraft.query import dispatch
 from tests.api.cli.served import commands
 from tests.api.operator.administrators import root_of, statement
 from tests.api.protocols.s3.signed_client import Client
@@ -45,23 +36,3 @@ async def test_objects_are_found_and_an_incomplete_search_fails():
         done = await trilith("find", "default", "--tag", "sum", "--json", code=CommandExit.INCOMPLETE, **keys)
         assert [one["key"] for one in json.loads(done.stdout)["objects"]] == ["b"]
         assert "left out 1 object whose tags" in done.stderr
-
-
-@pytest.mark.parametrize("older", ["api", "leader"])
-async def test_an_older_process_never_ignores_a_condition(older, monkeypatch):
-    def unknown(*_):
-        raise Refused("BadQuery", "the query is unknown")
-
-    @described(action=ANY_KEY, query=openapi_operation_of(find_objects).query)
-    async def no_such_route():
-        raise NotFound
-
-    if older == "api":
-        monkeypatch.setitem(rest_app().view_functions, "objects.search.find_objects", no_such_route)
-    else:
-        monkeypatch.setitem(dispatch._QUERY_FUNCTIONS, FindObjects, unknown)
-    async with commands(level=3) as (trilith, cluster):
-        await fill(cluster)
-        assert (await trilith("find", "default", "--larger", "1")).stdout == "default/b\n"
-        done = await trilith("find", "default", "--tag", "sum", code=1)
-        assert (done.stdout, "needs a newer Trilith" in done.stderr) == ("", True)

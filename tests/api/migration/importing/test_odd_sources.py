@@ -149,10 +149,3 @@ async def test_an_encrypted_object_waits_for_its_key_and_parts_are_verified_unde
             answer = await keyed.root("GET", f"/odd/{key}")
             assert (answer.body, answer.headers[SSE]) == (objects[key].body, "AES256" if key == "s3" else "aws:kms")
             assert (answer.headers.get(KEY_ID) == arn) == (key == "named")
-
-
-async def test_below_level_3_an_encrypted_object_is_stored_plain_and_reported() -> None:
-    async with running_cluster(level=2) as cluster, served(cluster) as target:
-        with odd_source({"x": Stored(b"x", md5(b"x"), {SSE: "AES256"})}) as source:
-            found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
-        assert (found["copied"], found["not_copied"][1]) == (1, "server-side encryption of objects (1 object)")

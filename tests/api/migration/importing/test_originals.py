@@ -12,7 +12,14 @@ import pytest
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import LOST_IDS_FEATURE, NEW_IDS_NOTICE
 from api.migration.importing.listing import list_key_versions
-from api.migration.importing.run import BucketSizes, Options, plan_import, required_disk_bytes, run_import
+from api.migration.importing.run import (
+    _UNKNOWN_CAPACITY_NOTICE,
+    BucketSizes,
+    Options,
+    plan_import,
+    required_disk_bytes,
+    run_import,
+)
 from api.migration.importing.settings import set_versioning
 from api.migration.importing.source import SourceStore
 from api.migration.importing.transfer import Transfer
@@ -106,9 +113,7 @@ def test_an_import_with_new_ids_continues_and_names_its_earlier_copies(old, new,
     set_versioning(old, "box", "Enabled")
     put(old, "box", "a", b"1")
     with monkeypatch.context() as patch:
-        patch.setattr(
-            "api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "an earlier release"
-        )
+        patch.setattr("api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "no permission")
         run()
     put(old, "box", "a", b"2")
     report = run()
@@ -117,18 +122,17 @@ def test_an_import_with_new_ids_continues_and_names_its_earlier_copies(old, new,
     assert list_key_versions(new, "box", "a")[1:] == list_key_versions(old, "box", "a")[1:]
 
 
-@pytest.mark.parametrize(("level", "reason"), [(4, "level"), (5, "trilith:ImportVersions")])
-async def test_a_low_level_and_a_missing_right_are_named(level, reason):
-    async with running_cluster(level=level) as cluster, served(cluster) as root:
+async def test_a_missing_permission_is_named():
+    async with running_cluster() as cluster, served(cluster) as root:
         writer = await user(cluster, "writer", allow("*", "*"))
-        target = root if level == 4 else replace(root, access_key=writer.access, secret_key=writer.secret)
+        target = replace(root, access_key=writer.access, secret_key=writer.secret)
         with odd_source({"a": Stored(b"1", md5(b"1"))}) as source:
             [plan] = (await in_thread(plan_import, source_of(source), target, ["box"])).buckets
-            assert "level" in str(plan.not_supported + plan.differences)
+            assert _UNKNOWN_CAPACITY_NOTICE in plan.not_supported + plan.differences
             await in_thread(imported, source, target)
             report = await in_thread(imported, source, target)
     assert (report.is_complete, report.equal, report.count.altered) == (True, 0, 1)
-    assert any(NEW_IDS_NOTICE in line and reason in line for line in report.not_copied)
+    assert any(NEW_IDS_NOTICE in line and "trilith:ImportVersions" in line for line in report.not_copied)
     assert "equal" not in report.summarize_comparison_with_source(kept_buckets=0)
 
 

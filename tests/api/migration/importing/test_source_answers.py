@@ -285,8 +285,8 @@ def test_a_throttled_request_waits_as_long_as_the_source_asks(status, code):
 
 @pytest.mark.exhaustive
 @blocking
-def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(here, monkeypatch):
-    monkeypatch.setattr("api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "level 4")
+def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_if_ids_cannot_be_kept(here, monkeypatch):
+    monkeypatch.setattr("api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "no permission")
     parts = (random_bytes(5 << 20), random_bytes(100), random_bytes(1 << 20), b"end")
     etag = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-4"
     small = md5(hashlib.md5(b"a").digest() * 2) + "-2"

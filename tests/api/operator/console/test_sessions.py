@@ -100,16 +100,15 @@ async def test_the_session_names_the_places_that_the_permissions_are_for() -> No
         assert (await Browser(cluster).sign_in("ANNKEY", ANN_SECRET)).json["places"] is None
 
 
-@pytest.mark.parametrize(("level", "status"), [(3, 200), (4, 401)])
-async def test_signing_out_ends_each_copy_of_the_cookie_and_no_other_session(level, status):
-    async with running_cluster(level=level) as cluster:
+async def test_signing_out_ends_each_copy_of_the_cookie_and_no_other_session():
+    async with running_cluster() as cluster:
         browser, other = Browser(cluster), Browser(cluster)
         await browser.sign_in()
         await other.sign_in()
         for _ in range(2):
             assert (await browser.call("DELETE", "/session")).status == 204
         for path in ("/session", "/rest/buckets", "/endpoint"):
-            assert (await browser.call("GET", path)).status == status
+            assert (await browser.call("GET", path)).status == 401
             assert (await other.call("GET", path)).status == 200
 
 

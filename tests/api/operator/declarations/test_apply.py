@@ -145,13 +145,12 @@ async def test_a_long_file_is_checked_by_real_members(tmp_path):
         assert "40 added" in (await site.apply(text)).stdout
 
 
-async def test_only_the_root_key_applies_and_exports_and_only_at_level_4(tmp_path):
-    async with running_site(tmp_path, level=3) as site:
+async def test_only_the_root_key_applies_and_exports(tmp_path):
+    async with running_site(tmp_path) as site:
         await add(site.cluster, "ann", access_key="ann-key", secret_key="ann-secret")
         for method, path in (("GET", ""), ("POST", ""), ("POST", "/plan")):
             key, app = {"authorization": "Bearer ann-key:ann-secret"}, site.cluster.apps.operator
             assert (await site.cluster.call(method, f"/declaration{path}", key=key, app=app)).status == 403
-        assert "LevelTooLow" in (await site.apply("[bucket.photos]", code=1)).stderr
 
 
 async def test_the_plan_of_a_new_bucket_checks_the_coding_for_every_user():

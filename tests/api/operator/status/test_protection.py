@@ -12,7 +12,7 @@ THREE_HOSTS = "survives the loss of any one of three hosts"
 ONE_HOST = "one host: no protection against its loss"
 
 
-def cluster(members: str, disks: str, *, copies: int = 3, level: int = 3) -> ClusterLayout:
+def cluster(members: str, disks: str, *, copies: int = 3) -> ClusterLayout:
     """Each word is a node: the letter of its host, the digit of its drive (`?`: unknown), and a disk's zone."""
 
     def drive(word: str) -> str:
@@ -25,7 +25,6 @@ def cluster(members: str, disks: str, *, copies: int = 3, level: int = 3) -> Clu
             for n, word in enumerate(disks.split(), 1)
         ],
         copies,
-        level,
     )
 
 
@@ -67,17 +66,14 @@ def no_host(host: str, why: str) -> str:
                 "so there is no protection against its loss",
             ],
         ),
-        *(
-            (
-                layout,
-                False,
-                True,
-                [
-                    no_host("a", "a write may be acknowledged by chunk-1, chunk-4 alone"),
-                    "survives the loss of any one of four drives",
-                ],
-            )
-            for layout in (cluster("a1 b2 c3", "a1x b2y c3z a4w"), cluster("a1 b2 c3", "a1x b2y c3z a4x", level=2))
+        (
+            cluster("a1 b2 c3", "a1x b2y c3z a4w"),
+            False,
+            True,
+            [
+                no_host("a", "a write may be acknowledged by chunk-1, chunk-4 alone"),
+                "survives the loss of any one of four drives",
+            ],
         ),
         (
             cluster("a? a? b?", "a?x b?y"),

@@ -10,7 +10,7 @@ import trio
 
 from api.cli.commands import HELP_SECTIONS
 from api.cli.local.status import _print_status
-from api.operator.schema import ChunkdFacts, HostFacts, StatusFacts
+from api.operator.schema import ChunkdFacts, Finding, HostFacts
 from api.operator.status import report
 from api.operator.status.report import FAILING_S, STALLED_S, SectionReport
 from tests.api.cli.status_facts import facts_of, status_of
@@ -75,9 +75,8 @@ def test_the_command_explains_a_scrub_and_a_count_of_disks_without_a_leader(caps
     assert "scrub 40 % done, ends in 2 h" in said
 
 
-def test_the_command_shows_the_sentences_of_an_api_process_without_findings(capsys):
-    sent = msgspec.to_builtins(status_of([], [])) | {"reasons": ["chunk-2 is down"], "notes": ["a target\x1b fails"]}
-    for field in ("findings", "unknown", "workers"):
-        del sent[field]
-    _print_status(msgspec.convert(sent, StatusFacts), [], in_full=False)
+def test_the_command_escapes_the_texts_of_findings(capsys):
+    facts = status_of([], [])
+    facts.findings = [Finding("degraded", "chunk-2 is down"), Finding("advice", "a target\x1b fails")]
+    _print_status(facts, [], in_full=False)
     assert "\nproblems:\n  chunk-2 is down\nadvice:\n  a target\\x1b fails\n" in capsys.readouterr().out

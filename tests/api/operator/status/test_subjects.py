@@ -194,13 +194,12 @@ async def a_worker_of_the_steward_always_fails(_patch):
 
 
 @breaks("slices", "no steward works on 64 of 64 partitions", "process restart steward-1")
-async def the_only_steward_knows_no_slices(patch):
+async def the_only_steward_takes_no_slices(patch):
     hold = StewardLease.hold
     patch.setattr(StewardLease, "hold", lambda lease, work, _share_workers: hold(lease, work))
     async with watched(stewards=1) as w:
         await w.cluster.start("steward-1")
         yield w
-        await w.shows("degraded", 0, "steward-1 may need an upgrade")
         assert value(await scrape(w.cluster), "trilith_steward_slices", service="steward-1") == 0
 
 

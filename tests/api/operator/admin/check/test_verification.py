@@ -11,7 +11,6 @@ from api.cli.main import main
 from api.client.names import Name
 from api.host.admin import check
 from api.operator.admin.check.verification import UnverifiedReplicas, VerificationTotals
-from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
 from tests.api.local_operations import running_operations
 from tests.api.operator.admin.check.printed import print_report
@@ -62,33 +61,32 @@ async def test_a_prefix_limits_what_is_read_and_a_shared_chunk_is_read_once(tmp_
             assert refused.value.code == code
 
 
-async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
+async def test_replicas_of_a_stopped_or_refusing_daemon_are_counted_as_unread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_operations(tmp_path) as o:
         await stored(o, "one")
         await stored(o, "two")
         await stop_daemon(o, 0)
-        _, older, restarting = o.disks.clients
-        send, verify, failures = older._send, restarting.verify, [Unavailable("ConnectionLost", "")]
+        _, refusing, restarting = o.disks.clients
+        verify, failures = restarting.verify, [Unavailable("ConnectionLost", "")]
+
+        async def refuse(*_arguments, **_named):
+            raise Refused("DiskFailed", "the disk has failed")
 
         async def fail_once(*arguments, **named):
             if failures:
                 raise failures.pop()
             return await verify(*arguments, **named)
 
-        monkeypatch.setattr(
-            older, "_send", lambda method, *rest: send(99 if method == Method.VERIFY else method, *rest)
-        )
+        monkeypatch.setattr(refusing, "verify", refuse)
         monkeypatch.setattr(restarting, "verify", fail_once)
         report = await read_and_compare(o)
         assert not report.is_complete
         assert report.read.replicas == 2
         assert report.read.unread == [
             UnverifiedReplicas("n1", "the chunk daemon did not respond", 2),
-            UnverifiedReplicas(
-                "n2", "the chunk daemon runs an older release, which cannot verify on request; upgrade its host", 2
-            ),
+            UnverifiedReplicas("n2", "DiskFailed: the disk has failed", 2),
         ]
 
 

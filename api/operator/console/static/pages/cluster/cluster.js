@@ -123,7 +123,7 @@ export const Cluster = ({ session, status, check }) => html`
       <${Layout} status=${found} />
       <${Members} members=${found.members} />
       <${Services} services=${found.services} />
-      <${Workers} workers=${found.workers ?? []} backlogs=${found.backlogs ?? []} repair=${found.state === "ok" && found.repair} />
+      <${Workers} workers=${found.workers} backlogs=${found.backlogs} repair=${found.state === "ok" && found.repair} />
       <${Events} />
     `}<//>
   </main>

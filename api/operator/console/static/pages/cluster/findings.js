@@ -15,11 +15,6 @@ const STATES = {
 };
 const PROGRESS = ["good", "check", "The cluster works, and is restoring full redundancy"];
 
-// Returns the findings of a status. An API process of release 0.1.0 on the same port sends only the text lists
-// `reasons` and `notes`.
-const findingsOf = ({ findings, reasons, notes = [] }) =>
-  findings ?? [...reasons.map((text) => ({ severity: "degraded", text })), ...notes.map((text) => ({ severity: "advice", text }))];
-
 const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact";
 
 const Command = ({ text }) => html`<div class="snippet"><pre class="code" tabindex="0">${text}</pre><${CopyButton} quiet text=${text} /></div>`;
@@ -74,9 +69,8 @@ export function Repair({ repair: { step, chunks, checked, made, left, left_bytes
 export function HealthSummary({ loaded: { data, error, reload }, session }) {
   const [cancelled, setCancelled] = useState();
   const onCancel = hasPermission(session, "ManageDisks") && setCancelled;
-  const status = error ? { state: "unavailable", reasons: [error.message] } : data;
-  const { state, repair } = status;
-  const findings = findingsOf(status);
+  const status = error ? { state: "unavailable", findings: [{ severity: "degraded", text: error.message }] } : data;
+  const { state, repair, findings } = status;
   const [advice, facts] = ["advice", "fact"].map((wanted) => findings.filter(({ severity }) => severity === wanted));
   const [problems, progress] = [false, true].map((wanted) => findings.filter((one) => isProblem(one) && Boolean(one.progress) === wanted));
   const isProgress = state === "degraded" && problems.length === 0 && progress.length > 0;
