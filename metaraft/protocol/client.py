@@ -14,7 +14,7 @@ from typing import Any, Protocol, cast
 import trio
 
 from cluster.config import Config
-from cluster.errors import UNDECODABLE, TrilithError, Unavailable
+from cluster.errors import UNDECODABLE, TrilithError
 from cluster.fairness import drive_stalled_at
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_next_poll
@@ -44,8 +44,6 @@ from metaraft.protocol.retry import (
     ReadCall,
     ReadIndexCall,
     leader_followed_by_majority,
-    level_too_low_error,
-    overloaded_error,
 )
 from metaraft.protocol.shared_reads import RoundRobinReads
 from metaraft.raft.membership import Membership
@@ -105,13 +103,6 @@ class AccessMetadata(TimedMetadata, Protocol):
     def access_revision(self) -> int:
         """The highest revision of the access rules that any read has returned, or 0 if unknown."""
 
-    async def require_level(self, level: int, what: str) -> None:
-        """Check that the cluster has at least this feature level.
-
-        Raises Refused (LevelTooLow), with the feature name `what` in its message, if the level is lower. Raises
-        Unavailable if the level cannot be determined.
-        """
-
     @property
     def access_changes(self) -> AccessChanges:
         """The recent changes of access rules, up to `access_revision`."""
@@ -167,7 +158,6 @@ class MetaClient:
         spread = random or Random(os.urandom(8))  # noqa: S311 - retry jitter, not a secret
         self._cluster_view = ClusterView((), spread)
         self._is_large: dict[int, bool] = {}  # whether each member's database is large, keyed by the member's slot
-        self._level = 0  # the highest feature level that any member has reported
         self._call_started = trio.Event()  # set at each call, to wake `_watch_for_silent_leader`
         self._movable_reads: dict[trio.CancelScope, None] = {}  # cancelled if the leader's drive stalls
         self._urgent_calls = 0  # number of calls in flight, excluding long polls
@@ -227,25 +217,6 @@ class MetaClient:
         """Return the maximum size of a new object whose data should be stored inline in the metadata."""
         configured = self._initial_config.limits.inline_bytes
         return min(configured, LARGE_DATABASE_INLINE_BYTES) if any(self._is_large.values()) else configured
-
-    async def require_level(self, level: int, what: str) -> None:
-        """Check that the cluster has at least this feature level.
-
-        Use this for features that the members cannot detect in a command, but that older API processes would misread.
-        Raises Refused (LevelTooLow), with the feature name `what` in its message, if the level is lower. Raises
-        Unavailable if too few members respond.
-        """
-        if self._level < level:
-            levels = [status.level for status in await self.status() if status.role != "unreachable"]
-            self._level = max([self._level, *levels])
-            if self._level < level and len(levels) < self._majority:
-                if self._cluster_view.has_quorum(trio.current_time()):
-                    raise overloaded_error()
-                raise Unavailable(
-                    "NoQuorum", "no quorum: too few metadata members responded to determine the cluster's feature level"
-                )
-        if self._level < level:
-            raise level_too_low_error(level, what)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Maintain the connections until cancelled. The task reports itself started before any connection is open."""

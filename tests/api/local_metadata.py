@@ -72,11 +72,6 @@ class FakeMetadata:
         """State time."""
         return self.state.now_ms
 
-    async def require_level(self, level: int, what: str) -> None:
-        """Refuse what needs a higher feature level."""
-        if self.state.machine.level < level:
-            raise level_too_low_error(level, what)
-
     async def commit(
         self,
         command: Command,
@@ -93,7 +88,8 @@ class FakeMetadata:
         """Apply a command at once."""
         await self._on_frame_arrival(command)
         self.commits.append(command)
-        await self.require_level(required_feature_level(command), "This")
+        if self.state.machine.level < (level := required_feature_level(command)):
+            raise level_too_low_error(level, "This")
         result = self.apply(
             command,
             key,

@@ -1,5 +1,4 @@
-"""Hosts that joined at level 2: the registry starts while one is down, each host can do everything, changes reach all
-hosts, and the first host is locked out after its replacement."""
+"""Each host can do everything, changes reach all hosts, and the first host is locked out after its replacement."""
 
 import json
 from functools import partial
@@ -17,7 +16,6 @@ from cluster.identity import (
     read_cluster_keys,
     read_credentials,
 )
-from cluster.local import create
 from cluster.rpc.handshake import connect
 from tests.driver import join, trilith, wait
 from tests.seeded import random_bytes
@@ -35,12 +33,11 @@ def shared(server):
     return *keys, load(server.folder / FILE_NAME).s3.region, (server.folder / "tls/public.pem").exists()
 
 
-def test_the_register_starts_while_a_host_is_down_and_the_first_host_is_locked_out_after_its_replacement(site):
+def test_changes_reach_all_hosts_and_the_first_host_is_locked_out_after_its_replacement(site):
     one, two, three, four = site.hosts(4)
-    create.FOUNDING_LEVEL = 2
     one.form(two, three)
     two.wait_ok()
-    start_the_register(one, two, three)
+    use_the_key_of_the_ca(one, two, three)
     one.run("put", data := site.file("data", random_bytes(300_000)), "default/kept")
     user = json.loads(one.run("user", "add", "app", "--bucket", "default", "--permissions", "read", "--json").stdout)
     replace_the_first_host(one, two, four)
@@ -50,18 +47,9 @@ def test_the_register_starts_while_a_host_is_down_and_the_first_host_is_locked_o
     assert read.read_bytes() == data.read_bytes()
 
 
-def start_the_register(one, two, three):
-    """Each host then has the key of the CA."""
-    assert "not locked out below feature level 3" in notes(two)
-    refused = two.run("cluster-key", "rotate", code=None)
-    assert f"OtherHosts: other hosts ({one.address}, {three.address})" in refused.stderr
+def use_the_key_of_the_ca(one, two, three):
+    """Each host has that key."""
     disk = load(three.folder / FILE_NAME).chunkd[0].name
-    three.run("process", "stop", disk, "--force")  # the level needs all members
-    two.run("level", "--raise")
-    three.down()
-    wait(lambda: notes(one), lambda found: "not locked out until the keys of" in found and disk in found)
-    three.up()
-    three.wait_ok()
     wait(lambda: notes(three), lambda found: "locked out" not in found and "not received" not in found)
     files = [server.folder / "tls/ca.key" for server in (one, two, three)]
     wait(lambda: len({file.read_bytes() for file in files}) == 1, retried=(FileNotFoundError,))

@@ -45,9 +45,6 @@ class DryRunMetadata:
     def state_time_ms(self) -> int:
         return self._meta.state_time_ms
 
-    async def require_level(self, level: int, what: str) -> None:
-        await self._meta.require_level(level, what)
-
     async def commit[R](self, command: Command[R], *, deadline: float, **_preconditions: Any) -> R:
         return cast(R, await self._run_on_leader(_decode_result, deadline, command=msgspec.msgpack.encode(command)))
 

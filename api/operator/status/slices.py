@@ -39,4 +39,4 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 
 async def read_steward_partitions(survey: StatusInputs) -> dict[str, Share]:
     """Return the partitions of the background work that are assigned to each steward."""
-    return (await survey.calls.read(ListStewardShares())).shares or {}
+    return (await survey.calls.read(ListStewardShares())).shares

@@ -1,16 +1,9 @@
 """Administrators other than root: a policy grants their actions only by name, and nobody can give more than he has."""
 
-import hashlib
-import time
-from urllib.parse import urlencode
-
 import pytest
 
 from api.core.access.policies.actions import CLUSTER_ACTIONS
 from api.core.access.sessions import Session, seal_session
-from api.operator.console.signing import SessionKey
-from api.protocols.s3.auth.payload import HEADER
-from api.protocols.s3.auth.signer import sign_headers
 from api.runtime.server.connection_limits import ClientGone
 from tests.api.operator.administrators import BUILT_IN, Person, policy, root_of, statement
 from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
@@ -165,28 +158,3 @@ async def test_temporary_credentials_of_the_root_key_do_not_administer() -> None
                 "role"
                 in refused(await cluster.call("GET", path, key=key, app=app), 401, "InvalidCredentials")["message"]
             )
-
-
-async def test_no_policy_with_these_actions_is_stored_while_older_programs_may_run() -> None:
-    async with running_cluster(chunkds=1, level=2) as cluster:
-        root = await root_of(cluster)
-        await root.add_user("ann")
-        inline = {"PolicyName": "p", "PolicyDocument": policy(statement("Allow", "trilith:*"))}
-        for action, given in (
-            ("AttachUserPolicy", {"PolicyArn": f"{BUILT_IN}ClusterReadOnly"}),
-            ("PutUserPolicy", inline),
-        ):
-            assert "level 3" in (await root.iam(action, UserName="ann", **given)).json["message"]
-
-
-async def test_no_session_token_has_these_actions_while_older_programs_may_run() -> None:
-    async with running_cluster(chunkds=1, level=2) as cluster:
-        given = {"Version": "2011-06-15", "Action": "GetFederationToken", "Name": "ann"}
-        for name, is_known in (("ReadOnlyAccess", True), ("ClusterReadOnly", False)):
-            form = urlencode(given | {"PolicyArns.member.1.arn": BUILT_IN + name}).encode()
-            headers = {"host": "localhost", HEADER: hashlib.sha256(form).hexdigest()}
-            headers |= sign_headers(SessionKey(ACCESS, SECRET), "POST", "/?", headers, time.time(), "sts")
-            headers["content-type"] = "application/x-www-form-urlencoded"
-            answer = await cluster.call("POST", "/", form, headers, key=None)
-            assert (answer.status == 200) == is_known, answer.body
-        assert b"level 3" in answer.body

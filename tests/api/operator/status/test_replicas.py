@@ -93,13 +93,10 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
         assert "have no replica" not in output
 
 
-@pytest.mark.parametrize("level", [2, 3])
-async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
-    level: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(risk, "PAGE_FILES_MAX", 1)
     spread(monkeypatch, {4: 2})
-    async with watched(chunkds=4, stewards=1, level=level) as w:
+    async with watched(chunkds=4, stewards=1) as w:
         await w.commit(ChangeDisk(disk_id(1), weight=0))  # all chunks go to the other three disks
         await w.cluster.apps.read_metadata_revision()
         await w.fill(3)
@@ -108,9 +105,7 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
             lambda: w.cluster.apps.nodes.space.read(deadline=trio.current_time() + TIMEOUT_S),
             lambda space: space.repair is not None and space.repair.step == "done",
         )
-        await w.shows(
-            "degraded", 0, f"at least {'3 chunks have' if level == 3 else '1 chunk has'} several replicas on one host"
-        )
+        await w.shows("degraded", 0, "at least 3 chunks have several replicas on one host")
 
 
 async def test_the_status_is_not_ok_during_a_search_or_after_an_incomplete_count():

@@ -157,36 +157,29 @@ async def test_quota_and_info_show_the_cluster_and_other_calls_name_a_command():
         assert b"NoSuchBucket" in (await s3("GET", "/minio/admin/v3/info")).body  # a key in a bucket `minio`
 
 
-async def test_below_level_4_only_a_new_secret_is_refused():
-    async with running_cluster(level=3) as cluster:
-        for secret, status in ((PASSWORD, 200), (PASSWORD, 200), ("another-one", 501)):
-            await Admin(cluster).user("app", secret=secret, expect=status)
-
-
 def minio_policy(allowed, denied="", **more):
     effects = [{"Effect": "Allow", "Action": allowed.split()}, {"Effect": "Deny", "Action": denied.split(), **more}]
     return {"Version": "2012-10-17", "Statement": [one for one in effects if one["Action"]]}
 
 
-async def test_a_policy_reads_back_as_given_and_is_translated_below_level_5():
+async def test_a_policy_reads_back_as_given():
     small = json.loads(document("s3:ListBucket", "s3:HeadBucket", resource="arn:aws:s3:::default/*", Sid="my rule"))
     small["Statement"] = [small["Statement"]] if isinstance(small["Statement"], dict) else small["Statement"]
     large = small | {"Statement": small["Statement"] * 150}
-    for level in (4, 5):
-        async with running_cluster(level=level) as cluster:
-            root = Admin(cluster)
-            await root("PUT add-canned-policy", large, 200 if level == 5 else 400, name="app")
-            await root("PUT add-canned-policy", small, name="app")
-            await root.user("app", "app")
-            key = await root.service_account(targetUser="app", accessKey="key", secretKey=None, policy=small)
-            assert await key.may("GET", "/default")
-            read = [
-                await root("GET info-canned-policy", name="app"),
-                (await root("GET list-canned-policies"))["app"],
-                json.loads((await root("GET info-service-account", accessKey="key"))["policy"]),
-                (await key("GET accountinfo"))["Policy"],
-            ]
-            assert [one == small for one in read] == [level == 5] * 4
+    async with running_cluster() as cluster:
+        root = Admin(cluster)
+        await root("PUT add-canned-policy", large, name="app")
+        await root("PUT add-canned-policy", small, name="app")
+        await root.user("app", "app")
+        key = await root.service_account(targetUser="app", accessKey="key", secretKey=None, policy=small)
+        assert await key.may("GET", "/default")
+        read = [
+            await root("GET info-canned-policy", name="app"),
+            (await root("GET list-canned-policies"))["app"],
+            json.loads((await root("GET info-service-account", accessKey="key"))["policy"]),
+            (await key("GET accountinfo"))["Policy"],
+        ]
+        assert read == [small] * 4
 
 
 async def test_an_action_of_minio_decides_its_own_calls_and_no_others():
