@@ -32,7 +32,7 @@ async def sync_disk_attributes(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) 
         if node is None or status is None or status.disk_id != disk.disk_id:
             continue
         drives[disk.disk_id] = status.volume.drive
-        if status.capacity in (None, disk.capacity or 0) or status.state not in ("ok", "full"):
+        if status.capacity == (disk.capacity or 0) or status.state not in ("ok", "full"):
             continue
         if disk not in (await nodes.space.read(since=trio.current_time())).disks:
             return  # an operator has just changed the disk, so the data read here is stale

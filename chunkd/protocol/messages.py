@@ -552,12 +552,10 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     verifier: VerifierStatus = msgspec.field(default_factory=VerifierStatus)
     packs: PackUsage = PackUsage()
     loading: bool = False
-    is_traced: bool | None = None
-    """Whether a client is following the live request trace, as shown by a relay message in `TRACE_TOPIC`. None if the
-    daemon's release has no relay."""
-    capacity: int | None = None
-    """The disk's capacity limit in bytes, or 0 for the entire drive. None if the daemon's release does not report
-    it."""
+    is_traced: bool = False
+    """Whether a client is following the live request trace, as shown by a relay message in `TRACE_TOPIC`."""
+    capacity: int = 0
+    """The disk's capacity limit in bytes, or 0 for the entire drive."""
     drive_s: float = 0.0
     """The typical duration of a sync on the daemon's drive (`cluster.waits.TypicalSyncTimes`), or 0 if unknown."""
     folder: bytes = b""

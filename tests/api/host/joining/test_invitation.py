@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -66,9 +67,6 @@ class World:
         async def read_members(*_: object) -> list[MemberLocation]:
             return self.members
 
-        async def read_sync_state(*_: object, **__: object) -> None:
-            raise Refused("BadQuery", "the leader keeps no registry of keys")
-
         async def read(**_: object) -> SpaceInfo:
             return SpaceInfo(1, 1, 0, tuple(self.disks))
 
@@ -79,9 +77,10 @@ class World:
         monkeypatch.setattr(module, "storage_schemes_in_use", schemes_in_use)
         monkeypatch.setattr(module, "read_members", read_members)
         nodes = SimpleNamespace(space=SimpleNamespace(read=read))
-        meta = SimpleNamespace(read=read_sync_state)
+        for name, result in {"read_sync_state": None, "register_keys": b"", "revoke_host_keys": None}.items():
+            monkeypatch.setattr(module, name, AsyncMock(return_value=result))
         self.invitation = Invitation(
-            config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members, force=force
+            config, None, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members, force=force
         )
 
     async def refusal(self, request: JoinRequest) -> str:

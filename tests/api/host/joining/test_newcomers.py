@@ -14,7 +14,6 @@ from api.host.joining.newcomer import JoiningHost, has_no_cluster_data
 from api.host.joining.peers import Peers, reason_to_delay_cluster_creation
 from api.host.joining.protocol import Acknowledged, Newcomer
 from api.host.spec import HostSpec
-from cluster.errors import Refused
 from cluster.local.create import DRAFT_NAME
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import free_loopback_ports
@@ -87,11 +86,8 @@ async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_emp
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("is_previous_release", [False, True])
-async def test_newcomers_join_one_at_a_time_at_any_host(peers, monkeypatch, is_previous_release):
+async def test_newcomers_join_one_at_a_time_at_any_host(peers, monkeypatch):
     async def invite(_request):
-        if is_previous_release:
-            raise Refused("BadRequest", "the request cannot be read")
         return Acknowledged()
 
     joins, said = [], []
