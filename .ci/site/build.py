@@ -72,8 +72,7 @@ def describe(context, heading):
     yield f"``` {{.text .no-copy}}\n{context.command_path} {' '.join(command.collect_usage_pieces(context))}\n```"
     yield from (*paragraphs(command.help), *options(context), *paragraphs(command.epilog))
     for verb in command.list_commands(context) if isinstance(command, click.Group) else ():
-        if not (inner := command.get_command(context, verb)).hidden:
-            yield from describe(click.Context(inner, context, verb), f"{heading}#")
+        yield from describe(click.Context(command.get_command(context, verb), context, verb), f"{heading}#")
 
 
 def options(context):

@@ -100,7 +100,7 @@ def _rules_path(bucket: str) -> str:
     return f"/notifications/{quote(bucket, safe='')}"
 
 
-def _print_rules(bucket: str, found: RuleList, *, as_json: bool, **added: str | None) -> None:
+def _print_rules(bucket: str, found: RuleList, *, as_json: bool, **added: object) -> None:
     """Print the rules of a bucket. JSON also has those fields of `added` that have a value."""
     if as_json:
         print_json({name: value for name, value in added.items() if value} | {"rules": found.rules})

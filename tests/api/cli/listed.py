@@ -15,8 +15,8 @@ def listed_commands() -> dict[str, click.Command]:
     def walk(group: click.Group, before: str) -> None:
         context = click.Context(group)
         for name in group.list_commands(context):
-            if name != "chaos" and not (command := group.get_command(context, name)).hidden:
-                found[before + name] = command
+            if name != "chaos":
+                found[before + name] = command = group.get_command(context, name)
                 if isinstance(command, click.Group):
                     walk(command, f"{before}{name} ")
 
