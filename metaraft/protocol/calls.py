@@ -1,5 +1,4 @@
-"""Helpers for metadata calls that are not part of a client request. They add a timeout, pagination, and a fallback for
-leaders that run an older release."""
+"""Helpers for metadata calls that are not part of a client request. They add a timeout and pagination."""
 
 import math
 from collections.abc import AsyncIterator, Callable
@@ -10,7 +9,6 @@ from typing import Any, Final
 import trio
 from msgspec.structs import replace
 
-from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Command, Query
@@ -41,24 +39,14 @@ class MetaCalls[M: Metadata = Metadata]:
     async def read[A](self, query: Query[A]) -> A:
         return await self.client.read(query, deadline=self.deadline())
 
-    async def read_or_default[A, D](self, query: Query[A], default: D) -> A | D:
-        """Return the result of the query, or `default` if the leader runs an older release that does not support the
-        query."""
-        with suppress_refused("BadQuery"):
-            return await self.read(query)
-        return default
-
     def pages[A](self, query: Query[A], around: ReadContextFactory = nullcontext) -> AsyncIterator[A]:
         """Iterate over the result pages of a query. Each read runs inside the context manager `around()`, which may
         throttle it."""
         return _PageIterator(self, query, around)
 
     async def all_pages[A](self, query: Query[A]) -> list[A]:
-        """Return all result pages of a query, or an empty list if the leader runs an older release that does not
-        support the query."""
-        if (first := await self.read_or_default(query, None)) is None:
-            return []
-        return [first] + [page async for page in _PageIterator(self, _next_page_query(query, first), nullcontext)]
+        """Return all result pages of a query."""
+        return [page async for page in self.pages(query)]
 
 
 @dataclass(slots=True)

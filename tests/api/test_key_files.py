@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.cli.users import cluster_key
-from api.cli.users.cluster_key import _require_feature_level, reencrypt_secrets
+from api.cli.users.cluster_key import reencrypt_secrets
 from api.core.access.keyring import Keyring
 from api.core.access.sessions import Session, new_temporary_credentials, seal_session
 from api.key_files import KeyReloader
@@ -198,13 +198,6 @@ async def test_hosts_change_the_cluster_key_one_after_the_other(tmp_path: Path) 
         assert await node.opens(*tokens[-1])
 
 
-async def test_the_cluster_key_cannot_be_replaced_at_feature_level_1(tmp_path: Path) -> None:
-    config = configuration(tmp_path)
-    await _require_feature_level(FakeMetadata(), config)
-    with pytest.raises(Refused, match="trilith level --raise"):
-        await _require_feature_level(FakeMetadata(level=1), config)
-
-
 async def test_replaced_cluster_keys_are_read(tmp_path: Path) -> None:
     node = Node(tmp_path, FakeMetadata())
     file = node.config.path("cluster.key")
@@ -227,7 +220,7 @@ def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     file = tmp_path / "cluster.key"
     switched = ClusterKeys(bytes(32), None, (PreviousKey(bytes([1] * 32), datetime.now(UTC)),)).encode()
     file.write_bytes(switched)
-    answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
+    answers = iter([None, 3])  # the cluster runs; secrets that were encrypted again
     monkeypatch.setattr(cluster_key, "_run_with_metadata_client", lambda *_: next(answers))
     monkeypatch.setattr(cluster_key, "wait_until_keys_loaded", lambda _config: None)
     done = CliRunner().invoke(main, ["cluster-key", "rotate", "--dir", str(tmp_path)])

@@ -414,8 +414,6 @@ async def test_a_service_account_logs_in_with_its_present_token(vault, token_rev
     vault.call("auth/pods/role/store", bound | {"token_policies": ["use"]})
     line = ["kms", "add", "pay", "--vault", vault.url, "--vault-kubernetes-role", "store", "--vault-auth-mount", "pods"]
     line += ["--vault-ca", str(vault.folder / "server.crt"), "--vault-cert", str(vault.folder / "client.pem")]
-    async with running_cluster(level=3) as cluster:
-        assert "LevelTooLow" in (await Keyed(cluster).trilith(*line)).stderr
     async with running_cluster() as cluster:
         keyed, token_review.valid = Keyed(cluster), service_account_token("first")
         assert client.JWT_VARIABLE in (await keyed.trilith(*line)).stderr

@@ -15,7 +15,7 @@ from api.core.data.nodes import Nodes
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import NodeStatus, Verdict
+from chunkd.protocol.messages import NodeStatus, RelayPage, RelayRequest, Verdict
 from cluster.config import ChunkdConfig, parse_address
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
@@ -133,6 +133,9 @@ class SimulatedClient(ChunkClient):
     ) -> list[bool]:
         message = partial(self._daemon.delete, ids, horizon, self.disk_id)
         return await self._deliver_message(message, deadline, duplicate_probability=0.1)
+
+    async def relay(self, request: RelayRequest, *, deadline: float) -> RelayPage:
+        raise Unavailable("NotConnected", "a simulated chunk daemon has no relay")
 
     async def send_current_revision(
         self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1

@@ -61,6 +61,7 @@ LAST_SEEDS = {
     "reads directly without a majority": 20,
     "removes a marker that hides": 3,
     "removes a pack too early": 4,
+    "renews a share by its name": 2,
     "restores over a newer write": 2,
     "restores too high a commit": 8,
     "skims over a new term": 8,

@@ -8,11 +8,9 @@ from binascii import crc_hqx
 from dataclasses import replace
 
 import pytest
-import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from api.core.events.senders import Destination
-from api.migration.minio.server import steps
 from api.operator.minio.config.targets import targets_from_variables
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Unavailable
@@ -150,12 +148,3 @@ def test_nats_accepts_a_file_of_credentials(tmp_path):
         send(Destination(url, secret=start + text(b"\x95\0" + prefixes["user"] * 32)), b"[1]")
         with pytest.raises(Unavailable, match=r"(?i)authorization"):
             send(Destination(url, secret=start + text(b"\x95\0" + bytes(32))), b"[1]")
-
-
-async def test_a_server_of_level_4_starts_without_its_target_in_redis(monkeypatch, capsys):
-    async with running_site(steward=False, level=4) as site:
-        monkeypatch.setattr(steps, "local_root_connection_settings", lambda *_: site.operator)
-        await trio.to_thread.run_sync(
-            steps.store_notification_targets, {"JOBS": {"url": "redis://127.0.0.1:1?list=a"}}, None, site
-        )
-    assert "warning: the MINIO_NOTIFY_ variables of JOBS" in capsys.readouterr().err

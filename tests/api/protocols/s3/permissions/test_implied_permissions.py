@@ -1,6 +1,8 @@
 """Permissions that S3 gives without a grant, and buckets that start with ACLs."""
 
 from cluster.config import S3Config
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.uploads import CreateUpload
 from tests.api.protocols.s3.example_requests import OWNERSHIP
 from tests.api.protocols.s3.permissions.users import allow, bearer, policy, root_of, user
 from tests.api.protocols.s3.signed_client import Client, code, session
@@ -52,6 +54,15 @@ async def test_the_initiator_of_an_upload_may_list_its_parts_and_abort_it() -> N
         for caller, statuses in ((bob, [403, 403]), (ann, [200, 204])):
             answers = [await cluster.call(method, target, key=bearer(caller)) for method in ("GET", "DELETE")]
             assert [answer.status for answer in answers] == statuses
+
+
+async def test_an_old_upload_without_an_initiator_gives_no_user_the_right_to_abort_it() -> None:
+    async with running_cluster(chunkds=0) as cluster:
+        ann = await user(cluster, "ann", WRITE)
+        meta = MetaCalls(cluster.apps.meta, cluster.config.timings)
+        upload = (await meta.commit(CreateUpload("default", "key", bytes(8), ""))).upload
+        target = f"/default/key?uploadId={upload.upload_id.hex()}"
+        assert [(await s3("DELETE", target)).status for s3 in (ann, root_of(cluster))] == [403, 204]
 
 
 async def test_an_anonymous_form_chooses_its_acl_in_a_bucket_whose_acl_lets_everybody_write() -> None:
