@@ -1,6 +1,6 @@
 """Prints the packages of the image in which this script runs, as a tab-separated table.
 
-The Debian package has the same libraries from PyPI, and the wheel was tested with them.
+The Debian package has the same Python and the same libraries from PyPI, and the wheel was tested with them.
 """
 
 import platform

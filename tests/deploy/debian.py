@@ -18,13 +18,14 @@ from tests.clients import environments
 ROOT = Path(__file__).parents[2]
 CACHE = environments.ROOT / "deploy"
 
-PYTHON = "3.13"
-"""The version of Debian's own Python."""
+DEBIAN_PYTHON = "3.13"
+"""The version of Debian's own Python, on which the package of release 0.5.0 runs."""
 
 _FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
 
 _INSTALLED = "python3,python3-venv,ca-certificates,netbase"
-_AVAILABLE = "gcc libc6-dev libldap-dev libsasl2-dev curl systemd systemd-sysv dbus sudo libpython3-dev"
+BUILD_PACKAGES = "gcc libc6-dev libldap-dev libsasl2-dev libpython3-dev dpkg-dev patchelf"
+_AVAILABLE = f"{BUILD_PACKAGES} curl systemd systemd-sysv dbus sudo"
 _BUILD_TOOLS = ("setuptools", "wheel", "poetry-core")
 
 _BOOTSTRAP = f"""
@@ -52,22 +53,35 @@ def tree() -> Path:
     return folder / "tree"
 
 
-def sources(checkout: Path = ROOT) -> dict[str, Path]:
-    """The folders with Debian's packages and with the libraries of a checkout, by their mount points in the tree."""
-    wheels, constraints = CACHE / "wheels", checkout / "constraints.txt"
+def sources(checkout: Path = ROOT, python: str = "") -> dict[str, Path]:
+    """The folders with Debian's packages and with the libraries of a checkout, by their mount points in the tree.
+
+    The libraries are for the given version of Python, by default for that of the checkout's image.
+    """
+    wheels, constraints, version = CACHE / "wheels", checkout / "constraints.txt", python or python_of_image(checkout)
     with locked("wheels"), online():
-        for version in (PYTHON, python_of_image(checkout)):
-            if not (stamp := wheels / f".complete-{digest(version, _BUILD_TOOLS, constraints.read_text())}").exists():
-                pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels, "--no-deps"]
-                pip += ["--no-binary=bonsai", "--python-version", version]
-                subprocess.run([*pip, "-r", constraints, *_BUILD_TOOLS], check=True)
-                stamp.touch()
+        if not (stamp := wheels / f".complete-{digest(version, _BUILD_TOOLS, constraints.read_text())}").exists():
+            pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels, "--no-deps"]
+            pip += ["--no-binary=bonsai", "--python-version", version]
+            subprocess.run([*pip, "-r", constraints, *_BUILD_TOOLS], check=True)
+            stamp.touch()
     return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": wheels}
 
 
 def python_of_image(checkout: Path = ROOT) -> str:
     """The version of Python in the base image of a checkout's Dockerfile."""
     return re.findall(r"ARG BASE=.*python:(3\.\d+)", (checkout / "Dockerfile").read_text())[0]
+
+
+def python_for_tree(version: str) -> Path:
+    """The folder of a Python that works at /opt/python in the tree."""
+
+    def install(folder: Path) -> None:
+        install_python(folder / "opt/python", version, "--relocate-prefix=/opt/python")
+        for linker in folder.glob("**/*compiler_compat/ld"):  # it does not search Debian's folders
+            linker.unlink()
+
+    return environments.installed(f"{CACHE.name}/python-{version}", version, install) / "opt/python"
 
 
 def install_python(folder: Path, version: str, *options: str) -> None:

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from tests.deploy import debian
 from tests.deploy.engine import Base
-from tests.folders import DISK, short_folder
 from tests.polling import block_until
 
 _IMAGES = debian.CACHE / "images"
@@ -68,14 +67,10 @@ def base(checkout: Path = debian.ROOT) -> Base:
     name = f"localhost/{debian.tree().parent.name}:{version}"
 
     def import_tree() -> None:
-        with short_folder(DISK) as added:
-            debian.install_python(added / "opt/python", version, "--relocate-prefix=/opt/python")
-            for linker in added.glob("**/*compiler_compat/ld"):  # it does not search Debian's folders
-                linker.unlink()
-            line = ["tar", "-cC", debian.tree(), ".", "-C", added, "./opt/python"]
-            with subprocess.Popen(line, stdout=subprocess.PIPE) as tar:
-                path = "--change=ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
-                _run_builder("import", path, "-", name, stdin=tar.stdout)
+        line = ["tar", "-cC", debian.tree(), ".", "-C", debian.python_for_tree(version).parents[1], "./opt/python"]
+        with subprocess.Popen(line, stdout=subprocess.PIPE) as tar:
+            path = "--change=ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+            _run_builder("import", path, "-", name, stdin=tar.stdout)
 
     _once(debian.digest(name), import_tree)
     mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]

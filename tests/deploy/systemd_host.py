@@ -20,7 +20,7 @@ _ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LANG=C.UT
 _INSTALL = "apt-get update; apt-get install --yes --no-install-recommends"
 _BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo"
 _BUILD = f"""
-    {_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev libpython3-dev; python3 -m venv /opt/build
+    {_INSTALL} {debian.BUILD_PACKAGES}; "$0" -m venv /opt/build
     bash /mnt/source/.ci/deb/build /opt/build/bin/python /mnt/dist
     /opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/source
 """
@@ -50,10 +50,16 @@ class Host:
 def build_package(checkout: Path, output: Path) -> None:
     """Build the package and the wheel of a checkout into a new folder. The hosts do not get the tools for that."""
     output.mkdir()
-    debian.sources(checkout)
-    binds = f"--bind={output}:/mnt/dist", f"--bind-ro={checkout}:/mnt/source"
+    binds = [f"--bind={output}:/mnt/dist", f"--bind-ro={checkout}:/mnt/source"]
+    if (checkout / ".ci/deb/trilith").read_text().startswith("#!/usr/bin/python3"):
+        python = "/usr/bin/python3"
+        debian.sources(checkout, debian.DEBIAN_PYTHON)
+    else:
+        python = "/opt/python/bin/python3"
+        debian.sources(checkout)
+        binds.append(f"--bind-ro={debian.python_for_tree(debian.python_of_image(checkout))}:/opt/python")
     with _container(*binds, "--setenv=DPKG_DEB_COMPRESSOR_TYPE=none") as nspawn:
-        subprocess.run([*nspawn, "sh", "-ec", _BUILD], stdin=subprocess.DEVNULL, check=True)
+        subprocess.run([*nspawn, "sh", "-ec", _BUILD, python], stdin=subprocess.DEVNULL, check=True)
 
 
 def package_of_release(commit: str) -> Path:
@@ -70,8 +76,13 @@ def package_of_release(commit: str) -> Path:
 
 @contextmanager
 def booted(packages: Path) -> Iterator[Host]:
-    """A new host that has the folder `packages` at /mnt/dist."""
-    with _container(f"--bind-ro={packages}:/mnt/dist") as nspawn:
+    """A new host that has the folder `packages` at /mnt/dist.
+
+    It has a Python for pip at /mnt/python. That is not the path at which the Debian package was built, so the package
+    cannot use those files by mistake.
+    """
+    python = debian.python_for_tree(debian.python_of_image())
+    with _container(f"--bind-ro={packages}:/mnt/dist", f"--bind-ro={python}:/mnt/python") as nspawn:
         call(*nspawn, "sh", "-ec", _BOOT)
         with subprocess.Popen([*nspawn, "--boot"], stdin=subprocess.DEVNULL) as process:
             try:

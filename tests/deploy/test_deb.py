@@ -5,6 +5,7 @@ The tests share one host. It begins with the package of the last release, which 
 
 import json
 import os
+import re
 import shutil
 
 import pytest
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 HOME = "/var/lib/trilith"
+PYTHON = "trilith-python"
 INSTALL = "apt-get install --yes --reinstall --no-install-recommends"
 
 
@@ -48,7 +50,9 @@ def upgrade_from_last_release(host):
     before = main_pid(host)
     host(f"{INSTALL} /mnt/dist/new/*.deb")
     assert main_pid(host) not in (before, "0")
-    host("PYTHONPATH=/usr/lib/trilith python3 -Bc 'import bonsai, confluent_kafka, nats, opentelemetry.sdk, pika'")
+    host("apt-get purge --yes --auto-remove python3")
+    host(f"{PYTHON} -Bc 'import bonsai, confluent_kafka, nats, opentelemetry.sdk, pika'")
+    assert host("ls /usr/lib/trilith").split() == ["bin", "lib"]
     host(f"{INSTALL} curl")  # after that check, because curl brings libldap
 
 
@@ -81,6 +85,29 @@ def test_the_service_runs_in_its_sandbox_and_commands_find_it(host):
     assert f"using the cluster in {HOME}" in host("sudo trilith status", "ann")
     host("sudo -u trilith trilith ls", "ann")
     host("ls /usr/share/man/man1/trilith.1.gz /usr/share/bash-completion/completions/trilith")
+
+
+def test_the_python_of_the_package_uses_the_openssl_certificates_and_time_zones_of_debian(host):
+    script = """
+import ssl, zoneinfo
+assert ssl.create_default_context().get_ca_certs()
+zoneinfo.ZoneInfo("Europe/Paris")
+print(*{line.split()[-1] for line in open("/proc/self/maps") if "libssl" in line})
+"""
+    assert re.fullmatch(r"/usr/lib/\w+-linux-gnu/libssl\.so\.3\n", host(f"{PYTHON} -Bc '{script}'"))
+    assert "--node NAME" in host(f"{PYTHON} -P -m chunkd --help")
+
+
+def test_the_libraries_of_another_python_do_not_reach_a_cluster(host):
+    host(
+        f"""
+        for folder in other $({PYTHON} -m site --user-site); do mkdir -p $folder; echo 1/0 > $folder/trio.py; done
+        export PYTHONPATH=~/other TRILITH_DIR=~/isolated
+        trilith up --detach --members 1 --chunkds 1 --apis 1 --port 0 --admin-port 0
+        trilith down; rm -r other .local isolated
+        """,
+        "ann",
+    )
 
 
 @pytest.mark.parametrize(
@@ -207,7 +234,7 @@ def test_after_pip_each_process_restarts_before_it_would_mix_versions(host):
 
     for address in ("192.0.2.1", "192.0.2.2"):
         call("nsenter", f"--target={host.pid}", "--net", "ip", "address", "replace", address, "dev", "lo")
-    host(f"python3 -m venv /opt/pip; {install}")
+    host(f"/mnt/python/bin/python3 -m venv /opt/pip; {install}")
     host(f"{ours} trilith up --detach --members 1 --copies 1 --port 9100 --admin-port 9101 --address 192.0.2.1", "ann")
     host(f"{ours} trilith metrics scrape-config", "ann")
     before = pids()

@@ -99,7 +99,11 @@ def test_one_wheel_serves_every_machine(release):
 
 def test_the_debian_package_stores_an_object(engine, release):
     base = engine.base()
-    install = "(apt-get update; apt-get install --yes --no-install-recommends /release/*.deb) >&2 </dev/null; cd /srv"
+    install = """
+        rm -r "$(python3 -c 'import sys; print(sys.base_prefix)')"  # the Python that the package was copied from
+        (apt-get update; apt-get install --yes --no-install-recommends /release/*.deb) >&2 </dev/null; cd /srv
+    """
+    assert "python" not in call("dpkg-deb", "--field", only(release, "*.deb"), "Depends")
     options = ["--rm", "--interactive", f"--volume={release}:/release:ro", *base.run_options]
     assert engine("run", *options, base.name, "sh", "-ec", install + ROUND_TRIP, given=DATA) == DATA
 
