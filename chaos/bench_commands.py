@@ -227,7 +227,7 @@ def measure_hard_drives(
     """Compare Trilith with MinIO on emulated hard drives.
 
     Prints Markdown tables with the selected ROWS (default: all), for one drive and for four. Fails if a request to
-    Trilith has failed. Needs root, and `minio`, a C compiler and FUSE 3, which `make bench` installs.
+    Trilith has failed. Needs root, and `minio`, a C23 compiler and FUSE 3, which `make bench` installs.
     """
     if drives and (unfit := [name for name in rows if drive_rows.ROWS[name].drives_min > drives]):
         raise click.UsageError(f"The row {unfit[0]} needs --drives 4.")

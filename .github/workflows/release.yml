@@ -33,6 +33,9 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - uses: azure/setup-helm@v5
       - run: ENGINE=docker IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" TAG="$GITHUB_REF_NAME" make release
       - run: .venv/bin/python -m pytest --no-skips tests/deploy/test_release.py

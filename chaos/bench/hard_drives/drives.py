@@ -117,7 +117,7 @@ def prepare_emulator(folder: Path) -> Path:
         raise Refused(
             "NoEmulatedDrives", "emulated hard drives need FUSE 3; install the packages libfuse3-dev and pkgconf"
         ) from error
-    _run("cc", "-O2", "-o", folder / "emulator", Path(__file__).with_name("emulator.c"), *flags, "-lm")
+    _run("cc", "-std=c23", "-O2", "-o", folder / "emulator", Path(__file__).with_name("emulator.c"), *flags, "-lm")
     try:
         os.unshare(os.CLONE_NEWNS)
     except PermissionError as error:

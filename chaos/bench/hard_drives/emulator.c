@@ -17,29 +17,28 @@
 #include <fuse_lowlevel.h>
 #include <math.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 
-#define MIB (1L << 20)
-#define BYTES_PER_S 180e6
-#define ROTATION_S (60.0 / 7200)
-#define TRACK_BYTES (ROTATION_S * BYTES_PER_S)
-#define SEEK_MIN_S 0.001
-#define SEEK_MAX_S 0.015 // gives a mean of 8.5 ms
-#define QUEUE_DEPTH 32
-#define STARVED_S 0.5 // a read of this age is served first
-#define WRITE_CACHE_BYTES (32 * MIB)
-#define WRITE_CACHE_EXTENTS 128
-#define EXTENT_BYTES_MAX (4 * MIB)
-#define GATHER_S 0.01 // a cached write waits this long for adjacent writes
-#define READ_AHEAD_BYTES (2 * MIB)
-#define READ_CACHE_SEGMENTS 16
-#define REQUESTS_MAX 1024
-#define FOREVER_S 1e6
+constexpr long MIB = 1L << 20;
+constexpr double BYTES_PER_S = 180e6;
+constexpr double ROTATION_S = 60.0 / 7200;
+constexpr double TRACK_BYTES = ROTATION_S * BYTES_PER_S;
+constexpr double SEEK_MIN_S = 0.001;
+constexpr double SEEK_MAX_S = 0.015; // gives a mean of 8.5 ms
+constexpr int QUEUE_DEPTH = 32;
+constexpr double STARVED_S = 0.5; // a read of this age is served first
+constexpr long WRITE_CACHE_BYTES = 32 * MIB;
+constexpr int WRITE_CACHE_EXTENTS = 128;
+constexpr long EXTENT_BYTES_MAX = 4 * MIB;
+constexpr double GATHER_S = 0.01; // a cached write waits this long for adjacent writes
+constexpr long READ_AHEAD_BYTES = 2 * MIB;
+constexpr int READ_CACHE_SEGMENTS = 16;
+constexpr int REQUESTS_MAX = 1024;
+constexpr double FOREVER_S = 1e6;
 
 enum { DISK_INODE = 2, CONTROL_INODE };
 
@@ -76,7 +75,7 @@ static struct {
   double busy_s;
 } counters;
 
-static double now(void) {
+static double now() {
   struct timespec time;
   clock_gettime(CLOCK_MONOTONIC, &time);
   return time.tv_sec + time.tv_nsec / 1e9;
@@ -138,7 +137,7 @@ static void add_to_read_cache(Job job, bool is_sequential) {
 }
 
 // Completes the commands that do not need the head.
-static void serve_from_caches(void) {
+static void serve_from_caches() {
   if (now() < stalled_until) return;
   while (write_cache.count && !has_delays) dirty_bytes -= length_of(take(&write_cache, 0));
   while (writes.count && (!has_delays || add_to_write_cache(writes.jobs[0]))) {
@@ -202,7 +201,7 @@ static Move nearest_move(Move best, Queue *queue, int count) {
 }
 
 // Reads have priority, unless writes wait for space in the cache.
-static Move choose_move(void) {
+static Move choose_move() {
   if (reads.count && now() - reads.jobs[0].arrived_at > STARVED_S) return plan_move(&reads, 0);
   Move idle = {.begins_at = now() + FOREVER_S, .first_byte_at = INFINITY};
   Move best = nearest_move(idle, &reads, fmin(reads.count, QUEUE_DEPTH));
@@ -240,7 +239,7 @@ static void *run_head(void *unused) {
     else
       perform_move(move);
   }
-  return NULL;
+  return nullptr;
 }
 
 static void submit(Queue *queue, fuse_req_t request, off_t start, size_t length) {
@@ -355,17 +354,17 @@ int main(int argc, char **argv) {
     return 2;
   }
   size = atol(argv[2]) << 30;
-  content = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  content = mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   if (content == MAP_FAILED) {
     perror("mmap");
     return 1;
   }
   prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0); // allocations must not wait for writeback to this drive
   struct fuse_args arguments = FUSE_ARGS_INIT(1, argv);
-  struct fuse_session *session = fuse_session_new(&arguments, &OPERATIONS, sizeof OPERATIONS, NULL);
+  struct fuse_session *session = fuse_session_new(&arguments, &OPERATIONS, sizeof OPERATIONS, nullptr);
   if (!session || fuse_session_mount(session, argv[1]) != 0) return 1;
   pthread_t thread;
-  if (pthread_create(&thread, NULL, run_head, NULL) != 0) return 1;
+  if (pthread_create(&thread, nullptr, run_head, nullptr) != 0) return 1;
   puts("mounted");
   fflush(stdout);
   return fuse_session_loop(session) != 0;
