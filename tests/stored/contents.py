@@ -79,11 +79,12 @@ def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
 
 
 def read_by_s3(s3: Any, iam: Any) -> dict[str, Any]:
-    """The part of the contents that these two botocore clients can read from any cluster."""
+    """The part of the contents that these two botocore clients can read. The first release has no IAM API."""
     calls = _Calls()
     for bucket in calls(s3.list_buckets)["Buckets"]:
         _read_bucket(calls, s3, bucket["Name"])
-    _read_entities(calls, iam)
+    if iam is not None:
+        _read_entities(calls, iam)
     return calls.as_json()
 
 

@@ -29,6 +29,7 @@ The keys in them are used only by these clusters. The constants below describe w
 
 import http.client
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -41,6 +42,9 @@ import botocore.session
 from botocore.config import Config
 
 from chaos.harness.signing import Signer
+
+PROGRAM = os.environ.get("RECORDED_PROGRAM") or str(Path(sys.executable).with_name("trilith"))
+"""The `trilith` of the release that is being recorded."""
 
 LONG = "".join(f"line {number}\n" for number in range(20_000)).encode()
 """Too long for an inline object."""
@@ -168,16 +172,21 @@ def fill_2(folder: str) -> None:
     """Write all that `fill` and `owners` write, and the additions of level 2. Needs three disks."""
     fill(folder)
     owners(folder)
-    _permissions(client(folder, "s3"))
-    _settings(client(folder, "s3"))
-    _iam_entities(client(folder, "iam"))
-    _keys(folder)
+    fill_permissions(folder)
     _replace_disk(folder, "chunk-2")
     trilith(folder, "node", "set", "chunk-3", "--weight", "50")
     trilith(folder, "bucket", "set", "versions", "--copies", "2")
     while json.loads(Cluster(folder).native("GET", "/buckets/versions/copies"))["converting"]:
         time.sleep(0.2)
     trilith(folder, "check", "--repair", "--yes")
+
+
+def fill_permissions(folder: str) -> None:
+    """Write ACLs, policies, bucket settings, IAM entities and keys, after `owners`."""
+    _permissions(client(folder, "s3"))
+    _settings(client(folder, "s3"))
+    _iam_entities(client(folder, "iam"))
+    _keys(folder)
 
 
 def client(folder: str, service: str, key: tuple[str, ...] = ()) -> Any:
@@ -302,7 +311,7 @@ def _with_key(folder: str, key: tuple[str, str], *arguments: str) -> None:
 
 def trilith(folder: str, *arguments: str, secret_key: str = "") -> str:
     """Run a command on the cluster and return its output. `status` may also report a disk that is down."""
-    command = [str(Path(sys.executable).with_name("trilith")), *arguments, "--dir", folder]
+    command = [PROGRAM, *arguments, "--dir", folder]
     return subprocess.run(
         command, input=secret_key, stdout=subprocess.PIPE, text=True, check="status" not in arguments
     ).stdout

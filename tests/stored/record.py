@@ -69,6 +69,8 @@ def make_cluster(folder: Path, backup: Path) -> None:
             _fill_level_5(filling)
         if LEVEL >= 6:
             _fill_level_6(filling)
+        if LEVEL >= 7:
+            _fill_level_7(filling)
         filling.run(f"backup add {backup} --full")
         filling.run("process stop steward-1")
         if LEVEL >= 5:
@@ -206,13 +208,28 @@ def _commit_level_6(filling: Filling) -> None:
     run_with_cluster(config, commit)
 
 
+def _fill_level_7(filling: Filling) -> None:
+    """The token of a standby, and a user and a lifecycle rule above the limits of the lower levels."""
+    for line in ("add waiting", "set waiting --bandwidth 10MiB", "add removed", "remove removed"):
+        filling.run(f"standby {line}")
+    iam = make.client(filling.folder, "iam")
+    iam.create_user(UserName="joiner")
+    for number in range(11):
+        iam.create_group(GroupName=f"team-{number}")
+        iam.add_user_to_group(GroupName=f"team-{number}", UserName="joiner")
+    filling.bucket("keeping", versioning={"versioning": "enabled"})
+    kept = {"NoncurrentDays": 30000, "NewerNoncurrentVersions": 500}
+    rule = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": kept}
+    filling.s3.put_bucket_lifecycle_configuration(Bucket="keeping", LifecycleConfiguration={"Rules": [rule]})
+
+
 def make_volume(count: int, parent: Path) -> None:
     """Store the volume of a `trilith server` with `count` folders."""
     folders = [parent / f"d{number}" for number in range(1, count + 1)]
     for folder in folders:
         _mount_drive(folder)
     with _recorded_server(volumes.name_of(count, NUMBER), folders, volumes.VARIABLES) as (url, record):
-        _fill_volume(str(folders[0]))
+        fill_volume(str(folders[0]))
         record()
         _set_domain(folders[0], url)
         volumes.verify_volume(count, url, NUMBER)
@@ -230,7 +247,7 @@ def make_growing_volume(parent: Path) -> None:
         _mount_drive(folder)
     first = str(folders[0])
     with _server(name, folders[:1], volumes.VARIABLES) as (url, record):
-        _fill_volume(first)
+        fill_volume(first)
         for key in ("second", "third"):
             make.client(first, "s3").put_object(Bucket="photos", Key=key, Body=key.encode() + volumes.OBJECTS["file"])
         record()
@@ -292,7 +309,7 @@ def _recorded_server(name: str, folders: list[Path], variables: dict[str, str]) 
     )
 
 
-def _fill_volume(folder: str) -> None:
+def fill_volume(folder: str) -> None:
     s3, iam = make.client(folder, "s3"), make.client(folder, "iam")
     for bucket in ("photos", "versions", "open"):
         s3.create_bucket(Bucket=bucket)

@@ -35,6 +35,7 @@ RELEASES = (
     Release("fbce56c27d91cbef3015bbd3b705bcd2f4555509", "0.2.0", 4),
     Release("dc667c001752021f2c68dad6c146a2cbc1fe653e", "0.3.0", 5),
     Release("1619e5d60b80533928f9e5cff2fff6455b623565", "0.4.0", 6),
+    Release("c49b25f2290bd77bd82f119ef370f3c7cd0e229d", "0.5.0", 7),
 )
 """The oldest first. Release number N has `cluster-N.tar.xz` in this folder."""
 

@@ -32,6 +32,16 @@ def test_a_member_that_applies_an_older_programs_log_has_the_same_rows(name: str
     assert state == recorded["state"]
 
 
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_the_database_of_each_killed_store_lacks_the_users_of_its_log(number: int, tmp_path: Path) -> None:
+    unpack(f"killed-{number}", tmp_path)
+    stored = set_hashes.of_database(tmp_path / "cluster")
+    assert stored["level"] == RELEASES[number - 1].level
+    assert not any(key[0] == Kind.USER for key in set_hashes.rows_of(tmp_path / "cluster"))
+    replayed, _ = set_hashes.of_journal(tmp_path / "cluster", stored["applied"] + 30)
+    assert replayed["applied"] == stored["applied"] + 30
+
+
 def test_the_cluster_of_level_3_has_every_kind_of_row_and_half_a_rewrite(tmp_path: Path) -> None:
     unpack("cluster-3", tmp_path)
     rows = set_hashes.rows_of(tmp_path)
