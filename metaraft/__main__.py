@@ -44,6 +44,7 @@ from metaraft.repair.start import (
     repair_files_before_start,
     request_repair,
 )
+from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.crash_marker import check_last_crash, enable_crash_marker
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import MemberRemoved, MemberRetired
@@ -57,6 +58,7 @@ from metaraft.storage.divergence import StateDiverged
 from metaraft.storage.filesystem import describe_full_disk_risk
 from metaraft.storage.member_folder import create_member_files, initial_membership, store_directory
 from metaraft.storage.quarantine import CORRUPTION_CODES, quarantine
+lazy from metaraft.server.upgrade import LevelUpgrade
 
 DRAIN_S = 2.0
 """How long the member waits for commands in progress after SIGTERM. The value is not measured."""
@@ -206,6 +208,9 @@ async def run(node: MemberConfig, config: Config) -> None:
         member = await trio.to_thread.run_sync(Member, config, node, me)
     folder = config.path(node.directory)
     member.mirror.enable_repair_support(await trio.to_thread.run_sync(record_member_start, folder))
+    # Created before the member responds, so that its first status already says what this host lacks.
+    is_old = member.store.level < LEVEL_MIN
+    upgrade = await trio.to_thread.run_sync(LevelUpgrade, config, node, me, member) if is_old else None
     gc.freeze()  # keeps the garbage collector from rescanning objects that last for the whole process
     gc.set_threshold(20_000, 20, 50)
     try:
@@ -215,6 +220,8 @@ async def run(node: MemberConfig, config: Config) -> None:
                 _log.info("ready", listen=str(listening), slot=node.slot, applied=member.store.applied)
                 notify_supervisor_ready()
                 nursery.start_soon(run_idle_tracker, config)
+                if upgrade is not None:
+                    nursery.start_soon(upgrade.run)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)
                     break

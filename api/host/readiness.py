@@ -44,6 +44,8 @@ def startup_wait_reason(facts: StatusJson, own: Collection[str], failed: Collect
     nodes = _is_up_by_node(facts)
     if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
         return f"{', '.join(down)} not up"
+    if upgrade := _upgrade_finding(facts):
+        return str(upgrade["text"]) if upgrade["progress"] else None
     voters = [member["up"] for member in facts["members"] if not member.get("joining")]
     if nodes.keys() - own or 2 * sum(voters) <= len(voters):
         return None
@@ -90,14 +92,10 @@ def find_not_ready_reasons(
     nodes |= _public_port_errors(facts, own)
     if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
         return NotReadyReasons(facts["leader"] is not None, nodes, other_cluster_advice(foreign[0]), False)
+    if upgrade := _upgrade_finding(facts):
+        return NotReadyReasons(False, nodes, upgrade["text"], bool(others))
     if facts["leader"] is None:
-        down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
-        cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
-        for one in facts.get("findings", ()):
-            if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
-                cluster += f"\n  {one['text']}: `{one['command']}`"
-            elif one["subject"] == "members" and _FORK_MARKER in one["text"]:
-                cluster += f"\n  {one['text']}" + f": `{one['command']}`" * bool(one["command"])
+        cluster = _describe_lost_quorum(facts)
     elif facts["state"] == "unavailable":
         cluster = facts["reasons"][0]
     else:
@@ -138,6 +136,24 @@ def describe_not_ready_reasons(found: NotReadyReasons) -> str:
     if found.serves and found.waits_for_hosts and not found.nodes:
         heading = "Trilith is running, and waits for other hosts:"
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
+
+
+def _describe_lost_quorum(facts: StatusJson) -> str:
+    down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
+    text = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
+    for one in facts.get("findings", ()):
+        if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
+            text += f"\n  {one['text']}: `{one['command']}`"
+        elif one["subject"] == "members" and _FORK_MARKER in one["text"]:
+            text += f"\n  {one['text']}" + f": `{one['command']}`" * bool(one["command"])
+    return text
+
+
+def _upgrade_finding(facts: StatusJson) -> StatusJson | None:
+    """Return the finding that says why the store has not raised its feature level yet, if there is one."""
+    return next(
+        (one for one in facts["findings"] if (one["subject"], one["severity"]) == ("level", "unavailable")), None
+    )
 
 
 def _public_port_errors(facts: StatusJson, own: Collection[str]) -> dict[str, str]:

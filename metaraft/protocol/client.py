@@ -46,7 +46,9 @@ from metaraft.protocol.retry import (
     leader_followed_by_majority,
 )
 from metaraft.protocol.shared_reads import RoundRobinReads
+from metaraft.protocol.upgrade import upgrading_error
 from metaraft.raft.membership import Membership
+from metaraft.rows.schema import LEVEL_MIN
 
 MEMBERSHIP_POLL_S = 1.0
 """The interval at which the client fetches the current membership from a member."""
@@ -61,6 +63,9 @@ follow. The value is shorter than the fastest election."""
 
 LEADER_CHECK_S = 0.1
 """How often the client checks a leader with pending calls. Also the timeout for the status of the other members."""
+
+UPGRADE_POLL_S = 0.1
+"""How often a call checks whether the store has raised its feature level."""
 
 _CONFIRMED_BY_LEADER = ("NoSuchBucket", "TimeNotReached")
 """The errors of a direct read after which the query goes to the leader. A snapshot alias (a bucket name for a past
@@ -147,11 +152,22 @@ class DirectReads(Protocol):
 
 class MetaClient:
     """The client of the metadata service. `run` maintains its connections to all members. Any task of the same trio run
-    may call it."""
+    may call it.
+
+    Commands and queries wait until the store has raised itself to `LEVEL_MIN`, and raise Unavailable (Upgrading,
+    UpgradeBlocked) if it has not by their deadline. Only the raise itself and backups work `at_any_level`.
+    """
 
     def __init__(
-        self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: DirectReads | None = None
+        self,
+        config: Config,
+        me: NodeIdentity,
+        *,
+        random: Random | None = None,
+        direct: DirectReads | None = None,
+        at_any_level: bool = False,
     ) -> None:
+        self._awaits_upgrade = config.founding_level < LEVEL_MIN and not at_any_level
         self._initial_config = config
         self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
@@ -339,6 +355,8 @@ class MetaClient:
         ...) if the command was not applied, and OutcomeUnknown if it may have been applied. If the call is cancelled,
         the command may also have been applied.
         """
+        if self._awaits_upgrade:
+            await self.wait_for_upgrade(deadline=deadline)
         key = key or os.urandom(16)
         call = CommitCall(
             self._cluster_view,
@@ -371,6 +389,8 @@ class MetaClient:
         exception is `ListChunks.may_lag`. Raises Refused if the query is refused, and Unavailable if no leader responds
         in time.
         """
+        if self._awaits_upgrade:
+            await self.wait_for_upgrade(deadline=deadline)
         if self._direct is not None:
             leader = self._channels.get(self._cluster_view.leader or 0)
             known = self.access_revision
@@ -401,6 +421,23 @@ class MetaClient:
                 if error.code not in _CONFIRMED_BY_LEADER:
                     raise
         return await self._run_call_with_retries(call, trace_id, space, urgent=type(query) is not WatchFeeds)
+
+    async def wait_for_upgrade(self, *, deadline: float) -> None:
+        """Wait until the store has `LEVEL_MIN`.
+
+        Raises Unavailable if it has not by the deadline (Upgrading), if the raise needs an operator (UpgradeBlocked),
+        or if no leader responds in time.
+        """
+        while self._awaits_upgrade:
+            await self.read_index(deadline=deadline)
+            # Only the leader is asked, because a member that hangs would delay each command on an upgraded store.
+            if any(one.level >= LEVEL_MIN for one in await self._fetch_statuses([self.leader or 0])):
+                self._awaits_upgrade = False
+                return
+            error = upgrading_error(await self.status())
+            if error.code != "Upgrading" or trio.current_time() + 2 * UPGRADE_POLL_S >= deadline:
+                raise error
+            await trio.sleep(UPGRADE_POLL_S)
 
     async def read_index(self, *, deadline: float) -> int:
         """Return a log index that covers every command acknowledged before this call.

@@ -508,6 +508,10 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     copies: tuple[CopyProgress, ...] = ()
     walk_s: float = 0.0
     """How long a complete scrub of the database takes, including its pauses, or 0 if unknown."""
+    upgrade_blocker: str = ""
+    """What this member's host lacks for the raise to `LEVEL_MIN` (`metaraft.protocol.upgrade`), or empty."""
+    upgrade_failure: str = ""
+    """Why this member's attempts at that raise keep failing, or empty."""
 
 
 encode = msgspec.msgpack.Encoder().encode

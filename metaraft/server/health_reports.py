@@ -11,7 +11,8 @@ and whose clock differs. Does no I/O.
   and the other members do not retain their logs for it.
 * A leader that has a long backlog to apply also transfers its leadership, because it answers no client meanwhile.
 * A leader on an HDD transfers its leadership to a healthy member on an SSD, because reads use the leader's database.
-* The feature level may be raised to the highest level that all members support, and only while all of them report.
+* The feature level may be raised to the highest level that all members support. Above `LEVEL_MIN` all of them must
+  report. Up to `LEVEL_MIN` a member that is down is ignored, because the cluster cannot serve below that level.
 """
 
 import math
@@ -21,6 +22,7 @@ from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import LAG_ENTRIES_MAX, Membership
+from metaraft.rows.schema import LEVEL, LEVEL_MIN
 from metaraft.server.proposals import not_leader_error
 
 REPORT_AGE_S_MAX = 5.0
@@ -60,7 +62,7 @@ class HealthReports:
         self._current: dict[int, MemberReport] = {}  # reports of the other voters that have free space and no backlog
         self._followed_at = self._hand_over_at = -math.inf
         self.level_max = 0
-        """The highest feature level that all members support, or 0 if that is not known."""
+        """The highest feature level to which the cluster may be raised, or 0 before the first evaluation."""
         self.skew_ms = 0
         """The largest offset between another member's clock and this member's clock."""
 
@@ -87,7 +89,7 @@ class HealthReports:
         }
         reports = {slot: report for (slot, _), (_, report, _) in self._reports.items()} | {self._slot: own}
         all_reported = reports.keys() == membership.assignments.keys()
-        self.level_max = min(report.level for report in reports.values()) if all_reported else 0
+        self.level_max = min(LEVEL if all_reported else LEVEL_MIN, *(report.level for report in reports.values()))
         self.skew_ms = max((skew for _, _, skew in self._reports.values()), key=abs, default=0)
         if not leads:
             self._followed_at = now

@@ -162,6 +162,7 @@ class Member:
         self._retention = LogRetention()
         self._skewed = False
         self._draining = False
+        self.upgrade_blocker = self.upgrade_failure = ""  # for the status; `metaraft.server.upgrade` sets them
         self._prefetching = 0
         self._admission: _CommandAdmissionChecks | None = None
         self._connections = MemberChannels(config, me, self._on_connection_change, self._compare_log_history_with_peer)
@@ -787,5 +788,7 @@ class Member:
                 forks=self._histories.slots_with_forked_history,
                 is_set_back=self._histories.has_lost_entries,
                 copies=self.copier.progress(),
+                upgrade_blocker=self.upgrade_blocker,
+                upgrade_failure=self.upgrade_failure,
             )
         )

@@ -311,12 +311,6 @@ def _check_operator_command(command: AnyCommand, level: int, level_max: int | No
             "only an operator may raise the feature level, confirm the clock, resume a cluster or schedule backups"
         )
         return Refused("NotAnOperator", message)
-    if isinstance(command, ResumeCluster) and max(level, level_max) < 4:
-        return Refused(
-            "UnknownLevel",
-            "the cluster cannot be resumed: a member runs a release that does not support it, "
-            "or a member is not responding",
-        )
     if isinstance(command, RaiseLevel) and command.level > max(level, level_max):
         return Refused(
             "UnknownLevel",

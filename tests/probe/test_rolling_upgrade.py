@@ -1,4 +1,4 @@
-"""A cluster on three hosts is upgraded from each earlier release, one host after the other, and its feature level is
+"""A cluster on three hosts is upgraded from the latest release, one host after the other, and its feature level is
 raised if this version has a higher one, while clients use it.
 
 The hosts are groups of processes with loopback TCP between them, or (as root) network namespaces, with one more for the
@@ -38,14 +38,10 @@ from trilith import __version__
 
 pytestmark = pytest.mark.probe
 
-BY_COMMIT = {release.commit[:8]: release for release in RELEASES}
-*OLDER, NEWEST = BY_COMMIT
+RELEASE = RELEASES[-1]
 
 RECORD_IMPORT = "\nimport os; open(f'{__path__[0]}/imported-by-{os.getpid()}', 'w').close()\n"
 """Appended to `cluster/__init__.py` of a release, to prove that a process runs that source."""
-
-DEFINE_NOWAIT = "vars(os).setdefault('RWF_NOWAIT', 0)\n"
-"""Appended too for the first release, which needs this flag. The Python of conda-forge lacks it."""
 
 HOSTS = (1, 2, 3)
 CLIENT_HOST = 4
@@ -127,23 +123,19 @@ class Clients:
 
 
 @pytest.fixture
-def release(request: pytest.FixtureRequest, folder: Path) -> Path:
-    """The source of a release, in a folder named after its commit."""
-    released = BY_COMMIT[request.param]
-    source = copy_program(released.commit, folder.with_name(request.param))
-    (source / "trilith.dist-info").mkdir()  # the first two releases read their version there
-    (source / "trilith.dist-info/METADATA").write_text(f"Name: trilith\nVersion: {released.version}\n")
+def release(folder: Path) -> Path:
+    """The source of the latest release."""
+    source = copy_program(RELEASE.commit, folder.with_name("release"))
     with (source / "cluster/__init__.py").open("a") as module:
-        module.write(RECORD_IMPORT + (DEFINE_NOWAIT if released.level == 1 else ""))
+        module.write(RECORD_IMPORT)
     return source
 
 
 @pytest.fixture
 def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[ClusterProcesses]:
-    """Three hosts with an earlier release."""
+    """Three hosts with the latest release."""
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
-    module = "api.cli.main" if (release / "api/cli/main.py").exists() else "cluster.cli.main"
-    line = [sys.executable, "-P", "-m", module, *init]
+    line = [sys.executable, "-P", "-m", "api.cli.main", *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(release)}, capture_output=True)
     move_to_own_ports(folder)
     file, ports = folder / FILE_NAME, iter(free_loopback_ports(2 * len(HOSTS)))
@@ -154,8 +146,7 @@ def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterat
             held.enter_context(connected_hosts(CLIENT_HOST))
             held.enter_context(in_host_namespace(CLIENT_HOST))
         file.write_text(text)
-        if not request.node.get_closest_marker("soak"):  # the checks share their machine
-            use_long_timeouts(folder)
+        use_long_timeouts(folder)
         made = ClusterProcesses(folder)
         held.callback(made.stop_all)
         for host in HOSTS:
@@ -210,7 +201,7 @@ def exchange_chunks(roles: ClusterProcesses, stopped: int) -> None:
         assert rest(apis[number - 1], "GET", target) == data
 
 
-def exchange_rows_of_level_2(roles: ClusterProcesses, stage: int) -> None:
+def exchange_regions_and_acls(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a bucket with a region and an object with an ACL, and the next API reads them."""
     apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
     for number, api in enumerate(apis):
@@ -224,7 +215,7 @@ def exchange_rows_of_level_2(roles: ClusterProcesses, stage: int) -> None:
         assert b">READ_ACP<" in s3(next_api, "GET", f"{bucket}/k?acl=")
 
 
-def exchange_rows_of_level_3(roles: ClusterProcesses, stage: int) -> None:
+def exchange_coded_objects(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a coded, encrypted object that only a snapshot preserves, and the next API reads it."""
     apis, data = [Http(roles.access(api=api)) for api in range(len(HOSTS))], Random(stage).randbytes(CODED_BYTES_MIN)
     for number, api in enumerate(apis):
@@ -238,7 +229,7 @@ def exchange_rows_of_level_3(roles: ClusterProcesses, stage: int) -> None:
         assert s3(next_api, "GET", f"/{alias}/k") == data
 
 
-def exchange_rows_of_level_4(roles: ClusterProcesses, stage: int) -> None:
+def exchange_compressed_objects(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a compressed object, whose chunk goes into a pack, and the next API reads it."""
     apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
     for number, api in enumerate(apis):
@@ -281,21 +272,15 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
     return response.body
 
 
-@pytest.mark.sample(f"{OLDER[0]}-namespaces", f"{NEWEST}-loopback", rest="soak")
 @pytest.mark.parametrize(
-    ("release", "roles"),
-    [
-        pytest.param(NEWEST, "loopback", marks=pytest.mark.guarantee),
-        *((commit, "loopback") for commit in OLDER),
-        *(pytest.param(commit, "namespaces", marks=NEEDED) for commit in BY_COMMIT),
-    ],
+    "roles",
+    [pytest.param("loopback", marks=pytest.mark.guarantee), pytest.param("namespaces", marks=NEEDED)],
     indirect=True,
 )
 def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(
     roles: ClusterProcesses, release: Path
 ) -> None:
-    load, previous_level = Clients(roles), BY_COMMIT[release.name].level
-    by_id = {}
+    load, by_id = Clients(roles), {}
     with load.running():
         for host in HOSTS:
             load.wait(BETWEEN)
@@ -306,18 +291,15 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(
             for name in nodes_of(host):
                 roles.wait_ready(name, timeout_s=START_S)
             roles.wait_cluster_ready(timeout_s=START_S)
-            if previous_level >= 2:
-                exchange_rows_of_level_2(roles, host)
-            if previous_level >= 3:
-                exchange_rows_of_level_3(roles, host)
-            if previous_level >= 4:
-                exchange_rows_of_level_4(roles, host)
+            exchange_regions_and_acls(roles, host)
+            exchange_coded_objects(roles, host)
+            exchange_compressed_objects(roles, host)
             by_id |= exchange_version_ids(roles, host)
             if host == 1:
-                older = f"{BY_COMMIT[release.name].version}  older than {__version__}"
+                older = f"{RELEASE.version}  older than {__version__}"
                 assert versions(roles) == {"meta-1": __version__, "meta-2": older, "meta-3": older}
         load.wait(BETWEEN)
-        raise_level(roles, previous_level)
+        raise_level(roles, RELEASE.level)
         by_id |= exchange_version_ids(roles, 0)
         load.wait(BETWEEN)
     assert load.failed == []

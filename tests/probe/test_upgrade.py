@@ -1,4 +1,4 @@
-"""A folder of an earlier release opens with all its data and at its feature level, which can then be raised."""
+"""A folder of an earlier release opens with all its data, and needs no command for that."""
 
 import json
 import shutil
@@ -12,41 +12,24 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import ClusterProcesses
 from cluster.exit_codes import CommandExit
-from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
+from cluster.local.supervisor import RUN_NAME
 from cluster.text import plural
-from metaraft.rows.schema import LEVEL
+from metaraft.rows.schema import LEVEL_MIN
 from tests.driver import Http
-from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
-from tests.ports import move_to_own_ports
-from tests.probe.conftest import status_text
-from tests.replicas import replicas_on
-from tests.seeded import random_bytes
 from tests.stored import make, make_3, unpack
+from tests.stored.clusters import (
+    assert_recorded_contents,
+    backups_before_upgrade,
+    prepared,
+    stored_cluster,
+    without_steward,
+)
 from tests.stored.contents import read_contents
-from tests.stored.releases import RELEASES, copy_program
+from tests.stored.releases import RELEASES
 
 pytestmark = pytest.mark.probe
-
-FOREVER_S = 50 * 365 * 86400
-
-
-def stored_cluster(name: str, folder: Path) -> LocalCluster:
-    """A stored cluster, not yet started. It keeps its uploads and feeds, which are older than the defaults allow."""
-    folder.mkdir()
-    unpack(name, folder)
-    move_to_own_ports(folder)
-    use_long_timeouts(folder, upload_abandoned_s=FOREVER_S, feed_retention_s=FOREVER_S)
-    return LocalCluster(folder)
-
-
-def without_steward(cluster: LocalCluster) -> LocalCluster:
-    """The steward would change what was recorded, and call targets at ports that others may have by now."""
-    (cluster.folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
-    (cluster.folder / RUN_NAME / f"steward-1{STOP_SUFFIX}").touch()
-    return cluster
 
 
 @pytest.fixture
@@ -58,17 +41,24 @@ def upgraded(folder: Path) -> Iterator[LocalCluster]:
 
 @pytest.mark.guarantee
 @pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
-def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number: int, folder: Path) -> None:
+def test_the_cluster_of_each_release_opens_with_all_content(number: int, folder: Path) -> None:
     level = RELEASES[number - 1].level
     with without_steward(stored_cluster(f"cluster-{number}", folder)) as cluster:
-        assert block_until(lambda: cluster.status()["level"]) == level
+        assert cluster.status()["level"] == LEVEL_MIN
+        assert [one.level for one in backups_before_upgrade(folder)] == [level] * (level < LEVEL_MIN)
         for (bucket, key), data in make.OBJECTS.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
         if number > 1:
             contents = read_contents(str(folder), level)
             for job in (job for call, found in contents.items() if call.endswith("/jobs") for job in found["jobs"]):
                 assert level >= 4 or job["counts"].pop("weaker") == 0  # added with level 4
-            assert contents == recorded_contents(number)
+            recorded = recorded_contents(number)
+            if level == 3:  # level 4 starts the verification of replicas, which advances the end of each feed
+                feed = "/buckets/notifying/changes?since={}&wait=0"
+                old_cursor = recorded[call := f"GET {feed.format('start')}"].pop("cursor")
+                later = make.Cluster(str(folder)).json("GET", feed.format(old_cursor))
+                assert (later["changes"], later["cursor"]) == ([], contents[call].pop("cursor"))
+            assert contents == recorded
 
 
 @pytest.mark.sample("1", "2", "3", str(len(RELEASES)), rest="soak")
@@ -78,7 +68,8 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
     try:
         cluster.run_command("recover", str(folder), "--yes", "--force", "--port", "0", "--admin-port", "0")
         assert (folder / RUN_NAME / "steward-1.pid").exists()
-        assert cluster.status()["level"] == (level := RELEASES[number - 1].level)
+        assert cluster.status()["level"] == LEVEL_MIN
+        level = RELEASES[number - 1].level
         for (bucket, key), data in make.OBJECTS.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
         if number > 1:
@@ -87,40 +78,14 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
         cluster.down()
 
 
-@pytest.mark.sample("1", "3", rest="soak")
-@pytest.mark.parametrize("number", [number for number, release in enumerate(RELEASES, 1) if release.level < 4])
-def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
-    source = copy_program(RELEASES[number - 1].commit, folder.with_name("release"))
-    cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
-    use_long_timeouts(folder)  # the first two releases refuse the timings of feeds
-    disks = [folder / node.directory for node in cluster.config.chunkd]
-
-    def put_and_count_disks_with_packs():
-        key, data = f"new-{len(stored)}", random_bytes(20_000)
-        assert Http(cluster.access())("PUT", f"/objects/{key}", data).status == 201
-        stored["default", key] = data
-        return sum(any(disk.glob("packs/*.pack")) for disk in disks)
-
-    def start_old_daemon():
-        roles = ClusterProcesses(folder)
-        try:
-            roles.start("chunk-1", wrap=["env", f"PYTHONPATH={source}"])
-            return roles.log_entries("chunk-1", "ready")[0]
-        finally:
-            roles.stop_all()
-
-    with without_steward(cluster):
-        block_until(cluster.are_all_nodes_up)
-        assert put_and_count_disks_with_packs() == 0
-    assert start_old_daemon()["chunks"] == len(replicas_on(disks[0])) > 0
-    with without_steward(cluster):
-        cluster.run_command("level", "--raise", str(LEVEL), "--dir", str(folder))
-        block_until(put_and_count_disks_with_packs, lambda count: count == len(disks))
-    with pytest.raises(RuntimeError, match="has format 2"):
-        start_old_daemon()
-    with without_steward(cluster):
-        for (bucket, key), data in stored.items():
-            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_the_unapplied_tail_of_each_release_is_applied_under_its_own_rules(number: int, folder: Path) -> None:
+    unpack(f"killed-{number}", folder)
+    with without_steward(prepared(folder / "cluster")) as cluster:
+        assert cluster.status()["level"] == LEVEL_MIN
+        assert_recorded_contents(folder, cluster.folder, is_first_release=number == 1)
+        check_owners(cluster)
+        check_replicas(cluster)
 
 
 @pytest.mark.parametrize("number", range(4, len(RELEASES) + 1))
@@ -147,7 +112,7 @@ def check_return(number: int, folder: Path, *command: str) -> None:
         done = cluster.run_command(*command, "--port=0", "--admin-port=0", check=False)
         assert done.returncode == CommandExit.OK, done.stdout + done.stderr
         level = RELEASES[number - 1].level
-        assert cluster.status()["level"] == level
+        assert cluster.status()["level"] == LEVEL_MIN
         contents, recorded = read_contents(str(folder), level), recorded_contents(number)
         assert bodies(contents).items() >= bodies(recorded).items()
         for call in (call for call in recorded if call.startswith("list_object_versions originals")):
@@ -232,7 +197,7 @@ def test_a_folder_of_level_3_keeps_its_locks_quotas_and_permissions(folder: Path
         check_role(str(folder))
 
 
-def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: LocalCluster) -> None:
+def test_a_folder_of_the_first_release_keeps_all_data_and_gets_all_features(upgraded: LocalCluster) -> None:
     http, root = Http(upgraded.access()), make.Cluster(str(upgraded.folder))
     check_replicas(upgraded)
     for (bucket, key), data in make.OBJECTS.items():
@@ -247,14 +212,7 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert http("POST", f"/buckets/default/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG
 
-    assert upgraded.run_command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
-    assert f"level {LEVEL} is available" in status_text(upgraded)
-    assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
-    for level in range(2, LEVEL + 1):
-        assert upgraded.run_command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith(
-            f"level {level}\n"
-        )
-    assert "is available" not in status_text(upgraded)
+    assert upgraded.run_command("level", "--dir", str(upgraded.folder)).stdout.startswith(f"level {LEVEL_MIN}\n")
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
 
@@ -263,13 +221,10 @@ def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> Non
     with stored_cluster("owners-1", folder) as cluster:
         check_replicas(cluster)
         check_owners(cluster)
-        assert cluster.run_command("level", "--raise", "3", "--dir", str(folder)).stdout.startswith("level 3\n")
-        check_owners(cluster)
 
 
 def test_a_folder_of_level_2_keeps_all_data_settings_and_permissions(folder: Path) -> None:
     with stored_cluster("cluster-2", folder) as cluster:
-        assert cluster.run_command("level", "--dir", str(folder)).stdout.startswith("level 2\n")
         check_replicas(cluster)
         assert read_contents(str(folder)) == recorded_contents(2)
         for (bucket, key), data in make.OBJECTS.items():
@@ -346,16 +301,13 @@ def check_owners(cluster: LocalCluster) -> None:
                 assert statuses <= ({200, 201, 204} if bucket == name else {403}), (name, method, bucket, path)
 
 
-def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_level(upgraded: LocalCluster) -> None:
+def test_the_only_disk_of_an_earlier_cluster_can_be_replaced(upgraded: LocalCluster) -> None:
     folder = str(upgraded.folder)
     replace = ("disk", "replace", "chunk-1", "--dir", folder)
     shutil.rmtree(upgraded.folder / "chunk-1")
     upgraded.send_signal("chunk-1")
     refused = upgraded.run_command(*replace, check=False)
     assert (refused.returncode, "LastCopies" in refused.stderr) == (CommandExit.REFUSED, True), refused
-    refused = upgraded.run_command(*replace, "--lose-chunks", check=False)
-    assert (refused.returncode, "`trilith level --raise`" in refused.stderr) == (CommandExit.REFUSED, True), refused
-    upgraded.run_command("level", "--raise", "--dir", folder)
     assert "chunk-1 is on disk" in upgraded.run_command(*replace, "--lose-chunks").stdout
     lost = upgraded.run_command("backup", "check", folder, "--repair", "--json", check=False)
     assert lost.returncode == CommandExit.INCOMPLETE

@@ -177,9 +177,6 @@ def _collect_status_findings(facts: StatusFacts) -> list[Finding]:
     """Return the findings (problems, advice and informational messages) that the server reports, plus those that the
     command derives itself."""
     found = [*facts.findings]
-    if facts.level_max > facts.level:
-        text = f"level {facts.level_max} is available: trilith level --raise (after all hosts are upgraded)"
-        found.append(Finding("advice", text))
     if facts.repair is not None and facts.repair.garbage_bytes:
         found.append(Finding("fact", f"{human_bytes(facts.repair.garbage_bytes)} of deleted objects will be freed"))
     return found

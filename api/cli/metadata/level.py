@@ -1,6 +1,5 @@
 """`trilith level`: shows and raises the feature level."""
 
-import re
 from collections.abc import Sequence
 
 import click
@@ -13,7 +12,8 @@ from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_TIMEOUT_S, MemberListing, MembershipClient
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
-from metaraft.rows.schema import LEVEL
+from metaraft.protocol.upgrade import version_numbers
+from metaraft.rows.schema import LEVEL, LEVEL_MIN
 from trilith import __version__
 
 _NEXT_LEVEL = 0
@@ -41,6 +41,8 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
     """
 
     async def act(operator: MembershipClient) -> tuple[int, list[MemberListing]]:
+        if wanted is not None:
+            await operator.client.wait_for_upgrade(deadline=trio.current_time() + CHANGE_TIMEOUT_S)
         members = await operator.list_members()
         now = max(member.level for member in members)
         if now == 0:  # feature levels start at 1, so level 0 means that no member has responded
@@ -63,13 +65,13 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
     for member in members:
         older = "" if member.version in ("", newest) else f"  older than {newest}"
         click.echo(f"  {member.name:<12} {member.version or 'does not respond'}{older}")
-    if now < LEVEL:
+    if LEVEL_MIN <= now < LEVEL:
         print_message(f"when all hosts run {__version__}, turn on its features: trilith level --raise {LEVEL}")
 
 
 def _newest_version(members: Sequence[MemberListing]) -> str:
     versions = (__version__, *(member.version for member in members))
-    return max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
+    return max(versions, key=version_numbers)
 
 
 async def raise_feature_level_to(client: MetaClient, level: int, members: Sequence[MemberListing] = ()) -> None:

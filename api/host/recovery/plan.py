@@ -28,7 +28,7 @@ from cluster.local.setup import HostConfigBackup
 from cluster.ports import is_loopback, parse_listen_address
 from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata
 from metaraft.raft.history import find_copies_with_minority_history
-from metaraft.raft.membership import RESIZE_LEVEL, is_command_batch
+from metaraft.raft.membership import is_command_batch
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.newest import no_metadata_error
 from metaraft.recovery.sources import MetadataSource
@@ -190,9 +190,7 @@ def require_recovery_needed(voters: Voters, found: SurvivingFiles, host: str, *,
         )
 
 
-def options_like_old_host(
-    setup: HostConfigBackup | None, voters: Voters | None, level: int, address: str | None
-) -> ClusterOptions:
+def options_like_old_host(setup: HostConfigBackup | None, voters: Voters | None, address: str | None) -> ClusterOptions:
     """Return a layout of processes and ports like the one that this host had. `address` replaces its previous address.
 
     If other hosts had members, the new cluster starts with one member, and gets the others as hosts join.
@@ -209,7 +207,7 @@ def options_like_old_host(
     apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
     members = len(voters.hosts) | 1
     if len({*voters.hosts.values()}) > 1:
-        members = 1 if level >= RESIZE_LEVEL and host else ClusterOptions.members
+        members = 1 if host else ClusterOptions.members
 
     def listen(text: str) -> tuple[str, int]:
         where, port = parse_listen_address(text)

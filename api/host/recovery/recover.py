@@ -62,7 +62,6 @@ from cluster.local.sudo import readable_input_path, require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
 from cluster.local.takeover import refuse_partial_minio_import
 from cluster.ports import require_reachable_name
-from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
 from metaraft.recovery.sources import MetadataSource, examine_source, verify_member
 from metaraft.rows.access import decode_user
@@ -333,9 +332,7 @@ def _examine_surviving_files(
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
         print_message("comparing the metadata with the disks")
         census = count_readable_objects(file, disks, chunk_ids, work / "census")
-    shape = _cluster_options_with_ports(
-        options_like_old_host(setup, voters, state.snapshot.level, options.address), options
-    )
+    shape = _cluster_options_with_ports(options_like_old_host(setup, voters, options.address), options)
     volumes = server_folder_arguments(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
     shape = dataclasses.replace(shape, member_dir=choose_member_dirs(found, members), is_server=bool(volumes))
@@ -442,8 +439,6 @@ def steps_after_recovery(findings: RecoveryFindings) -> Iterator[str]:
         options = "" if findings.shape.address else " --address ADDRESS"
         options += " --members 5" if findings.voters and len(findings.voters.hosts) > ClusterOptions.members else ""
         yield "  Invite the other hosts, or new ones. Add their old disks to the printed join command with --disk:"
-        if findings.state.snapshot.level < RESIZE_LEVEL:
-            yield command(f"level --raise {RESIZE_LEVEL}")
         yield command(f"host add --count {len(others)}{options}")
     if missing:
         yield "  Add each missing disk that you find on this host, and each new drive:"

@@ -42,6 +42,7 @@ from api.operator.status import (
     jobs,
     layout,
     ldap,
+    level,
     lifecycle,
     members,
     mirrors,
@@ -77,11 +78,13 @@ from cluster.work_folder import read_folder_problems
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import ErasureCoded, Scheme
+from metaraft.rows.schema import LEVEL_MIN
 
 NODE_SECTIONS = {
     "hosts": hosts.read,
     "folders": folders.read,
     "members": members.read,
+    "level": level.read,
     "disks": disks.read,
     "packs": packs.read,
     "mirrors": mirrors.read,
@@ -286,7 +289,7 @@ class StatusReader:
         memory.drives |= {one.slot: one.drive for one in statuses if one.role != "unreachable"}
         leader = max((one for one in statuses if one.role == "leader"), key=lambda one: one.term, default=None)
         space = None
-        if leader is not None:
+        if leader is not None and leader.level >= LEVEL_MIN:
             with suppress(TrilithError):  # the query can fail because the leader may have lost its majority
                 space = await nodes.space.read(since=trio.current_time())
         slots = {member.slot for member in meta.config.member}  # a member may have been removed in the meantime
@@ -359,7 +362,8 @@ async def _read_sections(
     for name, read_nodes in NODE_SECTIONS.items():
         read_nodes(survey, reports[name])
     if (space := survey.space) is None:
-        return dict.fromkeys(of_metadata, "the metadata has no quorum")
+        cause = "the metadata is not upgraded yet" if survey.is_upgrading else "the metadata has no quorum"
+        return dict.fromkeys(of_metadata, cause)
     causes = dict.fromkeys(of_metadata, "the metadata did not respond in time")
 
     async def read(name: str) -> None:

@@ -5,24 +5,15 @@ from typing import get_args
 
 import msgspec
 
-from api.operator.schema import MemberFacts, StatusFacts
+from api.operator.schema import MemberFacts
 from api.operator.status.hosts import tcp_host
 from api.operator.status.report import RootCause, SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL
 from metaraft.protocol.map_use import MAP_WARNING_PERCENT, describe_map_usage
 from metaraft.protocol.messages import MemberStatus, Role
 
-_LEVELS: tuple[MetricDefinition[StatusFacts], ...] = (
-    ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
-    (
-        "trilith_feature_level_max",
-        "Feature level that the cluster can be raised to.",
-        lambda facts: facts.level_max or None,
-    ),
-)
 _TERM: MetricDefinition[MemberFacts] = (
     "trilith_leader_term",
     "Raft term of the leader. It increases with each new leader.",
@@ -81,7 +72,8 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the loss of the quorum, each faulty member, and the member metrics."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
-    if survey.space is None and len(facts.members) == 1:
+    has_quorum = survey.space is not None or survey.is_upgrading
+    if not has_quorum and len(facts.members) == 1:
         report.add("unavailable", "the only metadata member is not available", is_effect=True)
         if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
             report.add(
@@ -89,7 +81,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 "the member repairs itself when it starts; run a recovery only if its log says that it cannot",
                 "recover",
             )
-    elif survey.space is None:
+    elif not has_quorum:
         report.add("unavailable", "the metadata has no quorum: no leader has a majority of the members", is_effect=True)
         is_moving = survey.address.lost or survey.address.is_pending
         has_successor = any(one.is_foreign for one in facts.members)
@@ -99,7 +91,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 "first start the other members; run a recovery only if most of them are permanently lost",
                 "recover",
             )
-    elif leaders and leaders[0].drive_fault:
+    elif leaders and leaders[0].drive_fault and not survey.is_upgrading:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
     elif _members_lack_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
@@ -119,13 +111,6 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
             text = describe_map_usage(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
     _report_voters(facts.members, report)
-    if survey.config.compress and 0 < facts.level < COMPRESSION_FEATURE_LEVEL:
-        text = (
-            f"compress is set, but buckets that are created below feature level {COMPRESSION_FEATURE_LEVEL} are not "
-            "compressed"
-        )
-        report.add("advice", text, "level", "--raise")
-    report.add_metrics(_LEVELS, [facts])
     report.add_metrics([_TERM], leaders)
     report.add_metrics(_MEMBERS, facts.members, member="name")
     report.add_metrics(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")

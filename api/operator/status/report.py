@@ -29,6 +29,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.rows.schema import LEVEL_MIN
 
 FAILING_S = 10.0
 """The time after which failing background work counts as stuck. It allows several retries, and is longer than a leader
@@ -144,7 +145,7 @@ class StatusInputs:
     """The data collected from all nodes for one status poll, which is the input of every status section. Each section
     adds its results to `facts`, the response.
 
-    `space` (the registered disks, from the metadata) is None without a quorum.
+    `space` (the registered disks, from the metadata) is None without a quorum, and while the store `is_upgrading`.
     """
 
     config: Config
@@ -169,6 +170,11 @@ class StatusInputs:
     has_unconverted_single_copies: bool = False  # whether objects may have one copy although no bucket has
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
+
+    @property
+    def is_upgrading(self) -> bool:
+        """Whether the members have a leader, but have not raised the store to `LEVEL_MIN` yet."""
+        return any(one.name == self.facts.leader and one.level < LEVEL_MIN for one in self.members)
 
     @property
     def serving_disks(self) -> dict[bytes, NodeStatus | None]:
