@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from cluster.tasks import leaf_exceptions
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
@@ -118,14 +118,9 @@ async def run_recorded_backup[T](
     """Record the start of a backup, keep the record alive while `work` runs, and record the outcome.
 
     `work` must save the metadata itself. Errors from `work` and from `StartBackup` propagate. If the cluster ends the
-    run, `work` is cancelled and Refused (BackupEnded) is raised. Below feature level 4, a full backup is refused
-    (UnknownLevel), and a metadata backup runs unrecorded. A cluster whose drives reject writes records nothing either,
-    which is safe because it collects no garbage.
+    run, `work` is cancelled and Refused (BackupEnded) is raised. A cluster whose drives reject writes records
+    nothing, which is safe because it collects no garbage.
     """
-    if not (await meta.read(ListBackups())).is_recorded:
-        if full:
-            raise Refused("UnknownLevel", "a full backup needs feature level 4; see `trilith level`")
-        return await work(RecordedBackupRun(meta, destination, 0))
     try:
         started = await meta.commit(StartBackup(destination, host or socket.gethostname(), full, scheduled))
     except Unavailable as error:

@@ -21,4 +21,4 @@ def list_backups(rows: Reader, space: int, _query: ListBackups, _rows_max: int) 
         )
         is not None
     )
-    return BackupsFound(records, state.date_ms, withholding, is_recorded=state.level >= 4)
+    return BackupsFound(records, state.date_ms, withholding)

@@ -10,13 +10,12 @@ class BackupsFound(msgspec.Struct, frozen=True, tag="backups_found"):
     """The backup records, sorted by destination, as of the time `now_ms`.
 
     `withholding` lists the destinations whose running backups currently keep chunks from being garbage collected.
-    `is_recorded` is False below feature level 4, where backups are not recorded.
     """
 
     records: tuple[BackupRecord, ...] = ()
     now_ms: int = 0
     withholding: tuple[str, ...] = ()
-    is_recorded: bool = False
+    is_recorded: bool = True  # the commands of release 0.5.0 refuse a full backup without it
 
     @property
     def full_backups(self) -> list[tuple[str, BackupRun]]:
