@@ -20,7 +20,6 @@ from metaraft.members.operator import connect_to_members
 from metaraft.members.replace import MemberReplacement
 from metaraft.members.replacement_state import create_replacement_plan
 from metaraft.protocol.commands.steward import Touch
-from metaraft.storage.member_folder import create_member_files
 
 COMMIT_EVERY_S = 0.01
 
@@ -45,11 +44,7 @@ async def run(
     """Create a cluster in `folder`, replace a follower, and return the measurements. A refused commit aborts the
     benchmark."""
     roles = ClusterProcesses(folder, ClusterOptions(members=3, chunkds=1))
-    # Creates the cluster at feature level 1, which every release supports.
-    roles.configure(config := msgspec.structs.replace(roles.config, founding_level=1))
-    for member in config.member:
-        shutil.rmtree(config.path(member.directory))
-        create_member_files(config, member)
+    config = roles.config
     _, rows, _ = await trio.to_thread.run_sync(write_member_files, config, size, 0, object_bytes)
     latencies: list[float] = []
 

@@ -40,7 +40,6 @@ WORKLOADS = ("put", "overwrite", "delete", "versioned-put")
 """The names of the workloads. `versioned-put` adds a second version to each key in a bucket with versioning and
 lifecycle rules."""
 
-_LEVEL = 5  # the lowest feature level that supports all commands of this benchmark
 _OBJECT_BYTES = 64 * KIB
 _OWNER = "0" * 64
 _BUCKET_IDS = {"plain": 1, "versioned": 2}
@@ -150,7 +149,7 @@ class _MembersOnlyCluster:
         folder /= f"{'release' if source else 'own'}-{path}"
         port, admin_port = free_loopback_ports(2)
         shape = ClusterOptions(chunkds=1, transport="tcp", port=port, admin_port=admin_port)
-        initialize_cluster(folder, shape, founding_level=_LEVEL, timings=_LONG_TIMEOUTS)
+        initialize_cluster(folder, shape, timings=_LONG_TIMEOUTS)
         self.roles = ClusterProcesses(folder)
         self._wrap = ["env", f"PYTHONPATH={source}"] if source else []
         self._wrap += [sys.executable, "-P", "-c", _FORCE_CODE_PATH_SCRIPT, path]

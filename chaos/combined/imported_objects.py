@@ -89,8 +89,7 @@ class ImportWorkload:
     def _generate_versions(self) -> list[_ImportedVersion]:
         """Generate four versions for one key, oldest first.
 
-        Their ids are `null` and the id formats of another store, of Trilith at feature level 5, and of Trilith at
-        feature level 4.
+        Their ids are `null` and those of another store, and Trilith's ids of 32 and of 16 characters.
         """
         random = self._random
         revision = f"{random.randrange(1000):016x}"

@@ -22,7 +22,8 @@ that has `fill-2`. In a checkout of bb3c8c7, with this folder in place of its `t
     .venv/bin/trilith up /tmp/old --detach
     .venv/bin/python -m tests.stored.contents /tmp/old > tests/stored/contents-2.json
 
-`make_3.py` and `record.py` made the later ones. `set_hashes.py` says how the set hashes of all clusters were recorded.
+`make_3.py`, `record.py` and `record_sites.py` made the later ones, each as of the commit that added its archive.
+`set_hashes.py` says how the set hashes of all clusters were recorded.
 
 The keys in them are used only by these clusters. The constants below describe what the functions write.
 """
@@ -152,8 +153,9 @@ def fill(folder: str) -> None:
     cluster.native("DELETE", "/buckets/removed/objects/k")
     cluster.s3("DELETE", "/removed")
     given = ["--access-key", ACCESS_KEY, "--secret-key-file", "-"]
-    for change in (["add", "alice", *given], ["add", "bob"], ["key", "add", "alice"], ["rm", "bob"]):
+    for change in (["add", "alice", *given], ["add", "bob"], ["rm", "bob"]):
         trilith(folder, "user", *change, secret_key=SECRET_KEY)
+    trilith(folder, "key", "add", "alice")
 
 
 def owners(folder: str) -> None:
@@ -174,7 +176,7 @@ def fill_2(folder: str) -> None:
     owners(folder)
     fill_permissions(folder)
     _replace_disk(folder, "chunk-2")
-    trilith(folder, "node", "set", "chunk-3", "--weight", "50")
+    trilith(folder, "disk", "set", "chunk-3", "--weight", "50")
     trilith(folder, "bucket", "set", "versions", "--copies", "2")
     while json.loads(Cluster(folder).native("GET", "/buckets/versions/copies"))["converting"]:
         time.sleep(0.2)
@@ -289,7 +291,7 @@ def _policy(action: str, resource: str = "", **more: str) -> str:
 
 def _keys(folder: str) -> None:
     """Keys with permissions of their own, with an expiry, and one that is inactive."""
-    permissions = ("--bucket", "shared/reports/", "--rights", "read")
+    permissions = ("--bucket", "shared/reports/", "--permissions", "read")
     _with_key(folder, CAROL, "key", "add", "carol", "--expires", "36500d", "--description", "laptop")
     _with_key(folder, APPLICATION, "user", "add", "application", *permissions, "--email", "application@example.org")
     _with_key(folder, INACTIVE, "key", "add", "application", *permissions)
@@ -298,11 +300,11 @@ def _keys(folder: str) -> None:
 
 def _replace_disk(folder: str, name: str) -> None:
     """Lose a disk, wait until the metadata has it as down, and replace it."""
-    trilith(folder, "node", "stop", name)
+    trilith(folder, "process", "stop", name)
     shutil.rmtree(Path(folder, name))
     while all(disk["down_since_ms"] is None for disk in json.loads(trilith(folder, "status", "--json"))["chunkds"]):
         time.sleep(0.2)
-    trilith(folder, "node", "replace", name)
+    trilith(folder, "disk", "replace", name)
 
 
 def _with_key(folder: str, key: tuple[str, str], *arguments: str) -> None:

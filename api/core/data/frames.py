@@ -15,7 +15,7 @@ import trio
 from cluster.errors import Corrupt
 from metaraft.protocol.compression import FRAME_BYTES, Frames
 
-_LEVEL = 1
+_COMPRESSION_LEVEL = 1
 
 _DESCRIPTOR_OFFSET, _CHECKSUM_FLAG = 4, 0x04
 """The byte and the bit of a frame's header which declare that the frame has a checksum (RFC 8878, 3.1.1.1.1)."""
@@ -34,7 +34,7 @@ def may_be_compressible(content: memoryview) -> bool:
     The sample is dense enough to include a frame from any sequence of consecutive frames that is long enough to save
     the required amount.
     """
-    compressor = zstd.ZstdCompressor(_LEVEL)
+    compressor = zstd.ZstdCompressor(_COMPRESSION_LEVEL)
     frames = _split_into_frames(content)
     return any(
         len(compressor.compress(frame, compressor.FLUSH_FRAME)) < len(frame)
@@ -50,7 +50,8 @@ def compress(content: memoryview, into: memoryview) -> Frames | None:
     decompress to its original content.
     """
     parameter = zstd.CompressionParameter
-    compressor = zstd.ZstdCompressor(options={parameter.compression_level: _LEVEL, parameter.checksum_flag: True})
+    options: dict[int, int] = {parameter.compression_level: _COMPRESSION_LEVEL, parameter.checksum_flag: True}
+    compressor = zstd.ZstdCompressor(options=options)
     plain, stored = _split_into_frames(content), list[bytes | memoryview]()
     for frame in plain:
         packed = compressor.compress(frame, compressor.FLUSH_FRAME)

@@ -144,8 +144,7 @@ def add_backup_run(
                 raise
             leaving = runs_to_prune([*earlier, run], config.cluster_id, keep) if keep else []
             damaged = [one.name for one in earlier if not one.is_intact and one.name not in leaving]
-            if run.metadata.level >= 5:
-                record.progress = replace(record.progress, repaired_files=run.mended_files, damaged_runs=len(damaged))
+            record.progress = replace(record.progress, repaired_files=run.mended_files, damaged_runs=len(damaged))
         removal, failure = _prune_and_extend_retention(opened, config, keep)
         if failure:
             with suppress(TrilithError):  # safe to ignore: the failure is also returned to the caller

@@ -117,11 +117,7 @@ class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
 
 
 class ResumeCluster(Command[Done], frozen=True, tag="resume"):
-    """Resume a cluster that has been paused since it was restored from a backup.
-
-    A restore keeps the feature level of its backup, so this command works at any level. Below level 4, the leader
-    refuses it (UnknownLevel) unless all members support level 4, which introduced the command.
-    """
+    """Resume a cluster that has been paused since it was restored from a backup."""
 
     level_min, heavy, grows = 1, False, False
 
