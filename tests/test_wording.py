@@ -113,11 +113,15 @@ def written_files():
             yield path
 
 
+def text_of(path):
+    """The tables of the changelog are left out, because they list the old names."""
+    text = path.read_text("utf-8", errors="replace")
+    return re.sub(r"(?m)^\|.*", "", text) if path.name == "CHANGELOG.md" else text
+
+
 def test_no_file_has_a_replaced_word():
     found = [
-        f"{path.relative_to(ROOT)}:{finding}"
-        for path in written_files()
-        for finding in replaced_words(path.read_text("utf-8", errors="replace"))
+        f"{path.relative_to(ROOT)}:{finding}" for path in written_files() for finding in replaced_words(text_of(path))
     ]
     assert not found, "\n".join(found)
 

@@ -474,7 +474,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     walked_ms: int = 0
     """Wall clock time when the last complete scrub ended."""
     level_max: int = 0
-    """The highest feature level that all members support, or 0 if unknown. Only the leader sets this."""
+    """The highest feature level to which the cluster may be raised, or 0 if unknown. Only the leader sets this."""
     drive: str = ""
     """The drive that holds the member's folder (`cluster.volumes`), or empty if unknown."""
     is_learner: bool = False

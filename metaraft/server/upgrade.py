@@ -3,7 +3,7 @@
 * The raise goes through the log, because old entries must be applied under their own rules: a crashed member has an
   unapplied tail, and a mirror has hundreds of entries.
 * No step is taken while a precondition is unmet (`metaraft.protocol.upgrade`).
-* A backup of the metadata precedes the first step. It guards against a faulty raise, so a drive without room for it
+* A backup of the metadata precedes the first step. It guards against a faulty raise, so a drive without space for it
   does not keep the store closed.
 * Each step can be repeated, so the raise continues after a crash. It then keeps the backup from before its first step.
 * A level above `LEVEL_MIN` is never raised here, because it would end the way back to the previous release.
@@ -116,25 +116,25 @@ class LevelUpgrade:
         return ""
 
     def _save_backup(self, level: int) -> None:
-        """Save the backup, unless an interrupted raise has saved it or the drive has no room for it. Blocks."""
+        """Save the backup, unless an interrupted raise has saved it or the drive has no space for it. Blocks."""
         file, limits = self._backup, self._config.limits
         if self._is_backup_from_below(file, level):
             return
         # A backup must not make the drive so full that the member refuses writes.
         space = DriveSpace.measure(file.parent)
-        has_room = space.is_low(limits) or not (
+        fits = space.is_low(limits) or not (
             space._replace(free=space.free - self._member.store.tree_bytes).is_low(limits)
         )
         try:
-            if has_room:
+            if fits:
                 save_backup(self._config, self._me, file, replace=True, watcher=ProgressListener())
                 reason = f"{file} has the metadata from before the upgrade; delete it once you have checked your data"
                 _log.warning("upgrade_backup_saved", reason=reason)
                 return
         except* (TrilithError, OSError) as errors:
-            if not all(map(_is_lack_of_room, leaf_exceptions(errors))):
+            if not all(map(_is_lack_of_space, leaf_exceptions(errors))):
                 raise
-        _log.warning("upgrade_backup_skipped", reason=f"{file.parent} has no room for a backup before the upgrade")
+        _log.warning("upgrade_backup_skipped", reason=f"{file.parent} has no space for a backup before the upgrade")
 
     def _is_backup_from_below(self, file: Path, level: int) -> bool:
         with suppress(TrilithError, OSError):
@@ -143,5 +143,5 @@ class LevelUpgrade:
         return False
 
 
-def _is_lack_of_room(error: BaseException) -> bool:
+def _is_lack_of_space(error: BaseException) -> bool:
     return getattr(error, "code", "") == "NoRoom" or getattr(error, "errno", None) in DISK_FULL_ERRNOS

@@ -9,9 +9,11 @@ from urllib.parse import quote
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
 from cluster.local.sections import edit_config
+from cluster.ports import free_loopback_ports
 from metaraft.rows.schema import LEVEL_MIN
 from tests.driver import NEEDED, Http, trilith, wait
 from tests.long_timeouts import use_long_timeouts
@@ -54,6 +56,16 @@ sys.exit(__main__.main())
 """
 """A member that gets SIGKILL when the raise reaches the step in its first argument."""
 
+LATER_MEMBER = """
+import sys
+from metaraft.rows import schema
+schema.LEVEL = schema.LEVEL_MIN + 1
+from metaraft.__main__ import main
+del sys.argv[1 : sys.argv.index("--config")]
+sys.exit(main())
+"""
+"""A member that supports one more level. Its arguments are the command line of an ordinary member."""
+
 
 def steps_from(level):
     return ["unfinished backup", "backup", *map(str, range(level + 1, LEVEL_MIN + 1))]
@@ -82,6 +94,17 @@ def test_the_raise_continues_after_a_kill_at_each_step_and_keeps_its_first_backu
         assert cluster.status()["level"] == LEVEL_MIN
         assert_recorded_contents(folder, cluster.folder, is_first_release=number == 1)
     assert [one.level for one in backups_before_upgrade(folder)] == [level]
+
+
+def test_a_later_release_stops_at_the_lowest_level_until_an_operator_raises_it(folder):
+    stored_cluster("cluster-2", folder)
+    own = {f"{name}_listen": f"127.0.0.1:{free_loopback_ports(1)[0]}" for name in ("object", "operator")}
+    edit_config(str(folder), lambda document: document["api"][0].update(own))
+    with ClusterProcesses(folder, wrap={"meta-1": [sys.executable, "-P", "-c", LATER_MEMBER]}) as roles:
+        operator = Http(roles.access(operator=True))
+        status = wait(lambda: operator("GET", "/status").json, lambda found: found["level_max"] > LEVEL_MIN)
+        assert (status["level"], status["ready"]) == (LEVEL_MIN, True)
+        assert f"trilith level --raise {LEVEL_MIN + 1}" in " ".join(one["command"] for one in status["findings"])
 
 
 def test_the_backup_from_before_the_raise_can_be_restored(folder):

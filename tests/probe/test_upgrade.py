@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -213,6 +214,10 @@ def test_a_folder_of_the_first_release_keeps_all_data_and_gets_all_features(upgr
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG
 
     assert upgraded.run_command("level", "--dir", str(upgraded.folder)).stdout.startswith(f"level {LEVEL_MIN}\n")
+    began = datetime.now(UTC).replace(microsecond=0)  # the clock of level 1 stood still while the store was packed
+    s3 = make.client(str(upgraded.folder), "s3")
+    s3.put_object(Bucket="default", Key="new", Body=b"new")
+    assert s3.head_object(Bucket="default", Key="new")["LastModified"] >= began
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
 

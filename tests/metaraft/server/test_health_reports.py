@@ -6,6 +6,8 @@ from msgspec.structs import replace
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import Membership, SlotAssignment
+from metaraft.rows.schema import LEVEL_MIN
+from metaraft.server import health_reports
 from metaraft.server.health_reports import FIRST_REPORT_TIMEOUT_S, REPORT_AGE_S_MAX, TRANSFER_INTERVAL_S, HealthReports
 
 SEATS = Membership({slot: SlotAssignment(f"{slot}.1", retired=(f"{slot}.0",)) for slot in (1, 2, 3)})
@@ -82,16 +84,19 @@ def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None
     assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).all_commands_refusal is None
 
 
-def test_the_level_may_be_raised_to_what_all_members_know_while_all_report() -> None:
+def test_the_level_may_be_raised_to_what_all_members_know_and_above_the_lowest_only_while_all_report(monkeypatch):
+    monkeypatch.setattr(health_reports, "LEVEL", later := LEVEL_MIN + 1)
     assert weighed(report("2.1", level=6), report("3.1", level=8)).level_max == 6
-    assert weighed(report("2.1")).level_max == 0
+    assert weighed(report("2.1", level=6)).level_max == 6
+    assert weighed(report("2.1", level=later), level=later).level_max == LEVEL_MIN
+    assert weighed(report("2.1", level=later), report("3.1", level=later), level=later).level_max == later
 
 
 def test_old_reports_do_not_count() -> None:
     told = report("2.1", short=True, wall_ms=10_000), report("3.1", short=True)
     assert code(weighed(*told, now=REPORT_AGE_S_MAX)) == "NoSpace"
     late = weighed(*told, now=REPORT_AGE_S_MAX + 0.1)
-    assert (code(late), late.level_max, late.skew_ms) == ("", 0, 0)
+    assert (code(late), late.level_max, late.skew_ms) == ("", LEVEL_MIN, 0)
 
 
 def test_an_old_disk_that_returned_does_not_report_for_its_slot() -> None:
@@ -99,7 +104,7 @@ def test_an_old_disk_that_returned_does_not_report_for_its_slot() -> None:
     beside = weighed(report("2.1", level=6), report("3.1", short=True), stranger)
     assert (code(beside), beside.level_max, beside.skew_ms) == ("", 6, 0)
     alone = weighed(stranger, report("3.1"))
-    assert (code(alone), alone.level_max) == ("", 0)
+    assert (code(alone), alone.level_max) == ("", LEVEL_MIN)
 
 
 def test_changed_slot_assignments_count_at_once() -> None:

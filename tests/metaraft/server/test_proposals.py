@@ -170,11 +170,10 @@ def test_only_operators_raise_the_level() -> None:
         assert add(commits, body, level_max=2).open
 
 
-def test_only_operators_resume_and_only_if_all_members_know_the_command() -> None:
+def test_only_operators_resume() -> None:
     commits, body = ProposalQueue(Limits()), encode(Envelope(1, 1, b"k" * 16, 1000, ResumeCluster()))
     assert add(commits, body, level_max=None).refusal == ("refused", "NotAnOperator")
-    assert add(commits, body, level_max=3).refusal == ("refused", "UnknownLevel")
-    assert add(commits, body, level_max=4).open
+    assert add(commits, body).open
 
 
 def test_while_space_is_short_only_commands_that_do_not_grow_are_accepted() -> None:

@@ -52,6 +52,8 @@ from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
+from metaraft.protocol.upgrade import SAFETY_FIXES
+from metaraft.rows.schema import LEVEL_MIN
 from tests.api.core.inventory.site import configuration
 from tests.api.operator.console.signed_in import Browser
 from tests.api.operator.scraping import scrape, value
@@ -117,6 +119,19 @@ async def a_host_whose_folder_is_unknown_is_down(patch):
     async with watched() as w:
         await w.facts()
         await w.cluster.stop("chunk-3")
+        yield w
+
+
+@breaks("level", "these safety fixes wait for it: a lock holds; a fence holds", "level --raise 8", "advice")
+async def a_higher_level_is_available(patch):
+    patch.setitem(SAFETY_FIXES, LEVEL_MIN + 1, ("a lock holds", "a fence holds"))
+    async with watched() as w:
+        status = w.cluster.apps.meta.status
+
+        async def with_higher_level():
+            return [replace(one, level_max=LEVEL_MIN + 1) for one in await status()]
+
+        patch.setattr(w.cluster.apps.meta, "status", with_higher_level)
         yield w
 
 
