@@ -238,6 +238,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
         found = await counted(o)
         assert found is not None
         assert found.chunks == 5
+        await until(lambda: (status := o.disks.nodes.status()[0].status) and status.state == "full")
         o.disks.files[0].full = False
         await until(lambda: (status := o.disks.nodes.status()[0].status) and status.state == "ok")
         assert await repair.repair_all(s.epoch)
