@@ -6,7 +6,7 @@ Our five packages have common names (`api`, `chaos`, `chunkd`, `cluster`, `metar
 
 import os
 import sys
-from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
 from typing import Self
 lazy import gc
@@ -109,7 +109,8 @@ def _serve(directory: str) -> None:
     # Makes SIGTERM run the `finally` block until the supervisor installs its own handler.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        command = _load_cli()
+        _add_packages_to_path()
+        command = import_module("api.cli.main").main
         shape = ["--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0"]
         command(["init", *shape, "--", directory], standalone_mode=False)
         with Path(directory, "cluster.toml").open("a") as config:
@@ -124,27 +125,20 @@ def _serve_tests() -> None:
     """Run the server of the pytest plugin."""
     gc.disable()  # speeds up the imports, which create little garbage
     _add_packages_to_path()
-    from api.testing.empty_stores import main as serve  # noqa: PLC0415 - needs the path
-
-    serve(like_minio=sys.argv[1] == "minio")
+    with import_module("cluster.imports").lazy_imports():  # a test session uses a small part of the server
+        import_module("api.testing.empty_stores").main(like_minio=sys.argv[1] == "minio")
 
 
 def main() -> None:
     """Run the `trilith` command."""
-    _load_cli()()
+    _add_packages_to_path()
+    import_module("api.cli.start").run_command()
 
 
 def _add_packages_to_path() -> None:
     """Put Trilith's packages first on the import path of this process and of its child processes."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
-
-
-def _load_cli() -> Callable[..., object]:
-    _add_packages_to_path()
-    from api.cli.main import main as command  # noqa: PLC0415 - needs the path
-
-    return command
 
 
 if __name__ == "__main__":

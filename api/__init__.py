@@ -3,5 +3,3 @@
 Each folder imports only the folders before it: runtime, core, protocols, client, steward, operator, edge, host,
 migration, cli. The modules in this folder compose the API process. docs/architecture.md describes them all.
 """
-
-import cluster  # noqa: F401 - before trio, so that trio imports less

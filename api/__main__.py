@@ -9,37 +9,20 @@ import sys
 import msgspec
 import trio
 
-from cluster import UnusedModule, import_lazily, import_with_substitutes
+from cluster.imports import import_libraries
 from cluster.memory import memory_budget
 lazy from api.extra_process import run_extra_process
 
-# Quart and Hypercorn import 7 MiB of modules that Trilith does not use, for HTTP/2, websockets, templates, sessions,
-# files, tests and commands.
-_LAZY = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
-_UNUSED = (
-    "jinja2",
-    "http.cookiejar",
-    "click.testing",
-    "importlib.metadata",
-    "logging.config",
-    "hypercorn.protocol.ws_stream",
-    "hypercorn.asyncio",
-    "hypercorn.trio.udp_server",
-    "flask.cli",
-    "flask.blueprints",
-    "flask.wrappers",
-    "multiprocessing.synchronize",
-    "itsdangerous",
-    "aiofiles",
-    "aiofiles.base",
-    "aiofiles.threadpool.binary",
-    "quart.testing",
-    "quart_trio.testing",
-    "werkzeug.serving",
-    "werkzeug.test",
-)
-import_with_substitutes(
-    {one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio"
+# Quart and Hypercorn would import megabytes of modules that Trilith does not use, for HTTP/2, websockets, templates,
+# sessions, files, tests and commands.
+import_libraries(
+    "quart_trio.app",
+    "quart.blueprints",
+    "quart.cli",
+    "hypercorn.config",
+    "hypercorn.typing",
+    "hypercorn.protocol.h11",
+    "hypercorn.trio.tcp_server",
 )
 
 # ruff: noqa: E402 - these imports need Quart

@@ -25,7 +25,9 @@ from api.core.data.space import METADATA_SHARE
 from api.core.data.spool import SpoolFolder
 from api.core.data.writer import Writer
 from api.core.events.notifications.buckets import BucketNotifications
+from api.core.events.notifications.schema import StoreProbeResult
 from api.core.events.notifications.targets import Targets
+from api.core.events.senders import Destination
 from api.core.kms.administration import KeyAdministration
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.problems import KeyHealthChecker
@@ -109,7 +111,6 @@ from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_limit import AdaptiveRequestLimit
 from api.runtime.server.request_log import request_ids
-from api.steward.replication.examination import check_target_for_rule, probe_target_features
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits
@@ -120,7 +121,9 @@ from metaraft.direct.reader import DirectReader
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
+from metaraft.protocol.targets import Target
 lazy from api.operator.standby.primary import StandbyCalls
+lazy from api.steward.replication.examination import check_target_for_rule, probe_target_features
 
 _METHODS = (("allow", "DELETE, GET, HEAD, OPTIONS, POST, PUT"),)
 
@@ -226,7 +229,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
         limits=limits,
         clock=trio.current_time,
         commit_s=commit_s,
-        check_route=partial(check_target_for_rule, sealer),
+        check_route=lambda *given: check_target_for_rule(sealer, *given),  # `partial` would import it now
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )
@@ -285,7 +288,7 @@ def _add_object_port(
         config, name, operations, keyring, access, BucketNotifications(meta, sealer), status.read_usable_bytes
     )
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
-    targets, named_keys = Targets(meta, sealer, probe_target_features), KeyAdministration(meta, data.keys, key_problems)
+    targets, named_keys = Targets(meta, sealer, _probe_target), KeyAdministration(meta, data.keys, key_problems)
     admin = AdminDialect(
         AdminComponents(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
         data.buffers,
@@ -413,7 +416,7 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         trace_blueprint(nodes, config),
-        targets_blueprint(Targets(meta, parts.sealer, probe_target_features), config.limits),
+        targets_blueprint(Targets(meta, parts.sealer, _probe_target), config.limits),
         notifications_blueprint(BucketNotifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
@@ -463,6 +466,11 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         events=events,
         traffic=traffic,
     )
+
+
+def _probe_target(target: Target, destination: Destination) -> Awaitable[StoreProbeResult]:
+    """Call `probe_target_features`. Passing that function itself would import the S3 client at the start."""
+    return probe_target_features(target, destination)
 
 
 def _standby_handler(config: Config, data: DataPath) -> Handler:

@@ -1,8 +1,9 @@
 """Prevents a running process from importing modules of a newly installed version.
 
 A process imports some modules on first use, perhaps weeks after its start. If its packages were reinstalled in the
-meantime, the process restarts instead of importing, so it never mixes two versions. An installation is detected by the
-modification time of a package's `__init__.py`. Only imports check that file, so an idle process pays nothing.
+meantime, a server restarts and a command exits instead of importing, so neither mixes two versions. An installation is
+detected by the modification time of a package's `__init__.py`. Only imports check that file, so an idle process pays
+nothing.
 """
 
 import os
@@ -67,7 +68,7 @@ def _installed_import_guards() -> list[_ImportGuard]:
 
 def _package_mtime(package: str) -> int | None:
     """Return the modification time of an imported package's file: -1 if the file is gone, and None if unknown."""
-    file = getattr(sys.modules.get(package), "__dict__", {}).get("__file__")  # getattr would load a lazy module
+    file = getattr(sys.modules.get(package), "__file__", None)
     try:
         return os.stat(file).st_mtime_ns if file else None
     except OSError as error:

@@ -11,17 +11,21 @@ import os
 import select
 import stat
 import sys
+import traceback
 from collections.abc import MutableMapping
 from typing import Any, TextIO, cast
 
-from cluster import import_lazily, import_with_substitutes
+from cluster.imports import import_libraries
 
 logging.logAsyncioTasks = False  # type: ignore[attr-defined] # otherwise structlog's first record imports asyncio
-# structlog imports two large modules that Trilith does not need: rich for colours, and asyncio.
-import_with_substitutes({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
+# structlog would import two large packages that Trilith does not need: rich for colours, and asyncio.
+import_libraries("structlog._config", "structlog.exceptions")
 
 import structlog  # noqa: E402
 from structlog.typing import FilteringBoundLogger  # noqa: E402
+
+# Python imports part of its traceback formatter on first use, which would fail without a free file descriptor.
+traceback.format_exception(Exception())
 
 _SECRET_NAMES = ("secret", "password", "passwd", "token", "authorization", "private_key", "credential", "cookie")
 _TEXT_MAX = 16 * 1024

@@ -4,7 +4,6 @@ from functools import partial
 
 import trio
 
-from api.core.feed.follower import FeedFollower, OpenHandler
 from api.core.feed.watch import SUBSCRIPTIONS, FeedWatch
 from api.runtime.workers.worker import Worker, record_error, record_worker_loop_iteration
 from cluster.errors import TrilithError
@@ -15,6 +14,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.feed import SubscriptionId
 from metaraft.protocol.queries.feeds import ListFeeds
+lazy from api.core.feed.follower import FeedFollower, OpenHandler
 
 POLL_S = 1.0
 """How often the steward checks whether a change feed exists, while there is none. A long poll would cost the leader a

@@ -23,7 +23,6 @@ from pathlib import Path
 import lmdb
 import trio
 
-import api.__main__  # noqa: F401 - imports Quart without its unused parts
 from api.app import ApiComponents, build_api_process
 from api.core.access.call import Call
 from api.core.access.principal import Principal

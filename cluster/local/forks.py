@@ -27,9 +27,6 @@ _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 An API process imports its additional modules after the fork, while the members elect their leader.
 """
 
-# An API process interns about 15,000 names after the fork, and more strings that it frees again (measured).
-_INTERNED_STRINGS_RESERVE = 30_000
-
 
 def preload_modules_for_fork() -> bool:
     """Import the modules that nodes share, and return whether this process can be forked. Call it outside
@@ -43,7 +40,6 @@ def preload_modules_for_fork() -> bool:
     except ImportError:  # after a failed import, the node fails in its own process and logs the reason there
         return False
     record_package_install_times()
-    _grow_intern_table()
     release_freed_memory()
     return True
 
@@ -74,16 +70,6 @@ def make_in_fork_node_runner(
             os._exit(code)
 
     return run
-
-
-def _grow_intern_table() -> None:
-    """Grow Python's table of interned strings before forking, if it is nearly full.
-
-    Otherwise each child that imports modules or parses paths builds its own table of 2 MiB. A freed string still
-    occupies its table entry.
-    """
-    for number in range(_INTERNED_STRINGS_RESERVE):
-        sys.intern(str(number))
 
 
 def _reset_as_after_exec(command: list[str], ready: int | None, kept: Collection[int]) -> None:

@@ -22,7 +22,8 @@ from typing import Literal, NamedTuple
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
 from cluster.planner.model import MEMBERS, BucketUsage, Choices, Drive, Plan, Redundancy, Server
-from cluster.planner.space import (
+from cluster.text import human_bytes, plural
+lazy from cluster.planner.space import (
     capacities,
     capacities_for_change,
     has_space_for_member,
@@ -31,7 +32,6 @@ from cluster.planner.space import (
     usable_bytes,
     usable_bytes_of_server,
 )
-from cluster.text import human_bytes, plural
 
 SMALL_RESERVE = Limits(free_bytes_min=64 * MIB, free_percent_min=1.0)
 """The limits of a server on a single folder or on small drives, such as a tmpfs or the nearly full drive of a

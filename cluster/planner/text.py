@@ -6,8 +6,8 @@ from copy import replace
 from itertools import accumulate
 
 from cluster.planner.model import Drive, Plan, Redundancy, Server
-from cluster.planner.space import capacities, usable_bytes_of_server
 from cluster.text import human_bytes, plural
+lazy from cluster.planner.space import capacities, usable_bytes_of_server
 
 _NAMES_MAX = 5
 

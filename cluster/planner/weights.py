@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from math import exp, log
 
 from cluster.planner.model import Server
-from cluster.planner.space import capacities, usable_bytes
+lazy from cluster.planner.space import capacities, usable_bytes
 
 USUAL_WEIGHT = 100
 

@@ -16,15 +16,15 @@ import socket
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from cluster import import_with_substitutes
+from cluster.imports import import_libraries, lazy_imports
 from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import Message, VoteResponse
 
 # Avoids importing the `cryptography` package: PySyncObj needs it only for its own connections, which are not used.
-import_with_substitutes({"cryptography.fernet": None}, "pysyncobj")
+import_libraries("pysyncobj.config", "pysyncobj.transport", "pysyncobj.win_inet_pton")
 
-from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_with_substitutes`
+from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_libraries`
 from pysyncobj.node import Node as Node  # noqa: E402, PLC0414 - exported
 from pysyncobj.transport import Transport  # noqa: E402
 from pysyncobj.version import VERSION  # noqa: E402
@@ -38,7 +38,8 @@ if VERSION != SUPPORTED_PYSYNCOBJ_VERSION:
     )
 
 
-# Importing PySyncObj replaces `socket.inet_ntop` with a Windows version for the entire process. Restore the original.
+# `pysyncobj.win_inet_pton` replaces `socket.inet_ntop` with a Windows version for the entire process. It was imported
+# above, so that no later import can do that again. Restore the original.
 socket.inet_ntop = _socket.inet_ntop
 
 
@@ -87,9 +88,10 @@ def load_patched_syncobj(replaced: dict[str, Any]) -> ModuleType:
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
+    with lazy_imports():
+        spec.loader.exec_module(module)
     for name, value in replaced.items():
-        assert hasattr(module, name), name
+        assert name in vars(module), name
         setattr(module, name, value)
     return module
 

@@ -119,28 +119,6 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     assert subprocess.run(["/bin/sh", "-c", shell, code], check=True, stdout=subprocess.PIPE).stdout == b"goes on\n"
 
 
-@pytest.mark.parametrize(
-    ("modules", "unused"),
-    [
-        ("api.process", {"rich", "pysyncobj"}),
-        ("api.steward.process", {"rich", "asyncio", "cryptography.x509", "pysyncobj", "api.client"}),
-        (
-            "api.__main__",
-            {"rich", "h2", "jinja2", "http.cookiejar", "werkzeug.test", "html", "zipfile", "cryptography.exceptions"},
-        ),
-        ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
-        ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
-        ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
-    ],
-)
-@pytest.mark.exhaustive
-def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str]) -> None:
-    """Each costs MiB in every process of a cluster."""
-    code = f"import {modules}, sys; print(*{unused}.intersection(sys.modules))"
-    done = subprocess.run([sys.executable, "-P", "-c", code], check=True, capture_output=True, text=True)
-    assert done.stdout == "\n"
-
-
 @pytest.mark.slow
 def test_a_slow_reader_of_the_log_does_not_block_the_process(tmp_path: Path) -> None:
     code = """

@@ -54,12 +54,12 @@ def contents(folder):
     return {one.relative_to(folder).as_posix(): one.read_bytes() for one in Path(folder).rglob("*") if one.is_file()}
 
 
-def check_help_and_refusals(trilith):
+def check_help_and_refusals():
     """Each command has its help. A command that takes no endpoint says that it needs Linux."""
     Path("1").write_text("1")
     arguments = {"settings set": ["copies=1"], "backup adopt": ["."], "edge run": ["."]}
     arguments |= {"class add": ["GLACIER"], "class set": ["GLACIER", "--disks=1"], "class remove": ["GLACIER"]}
-    for words, command in commands(trilith._load_cli()):
+    for words, command in commands(root_command):
         assert "Usage:" in run(*words, "--help").stdout
         name, options = " ".join(words), [one.opts[0] for one in command.params]
         if not (isinstance(command, click.Group) or "--endpoint" in options or name.startswith(WITHOUT_CLUSTER)):
@@ -161,7 +161,7 @@ def main():
         pretend(given.pretend)
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         os.environ.update(XDG_CONFIG_HOME=folder, XDG_STATE_HOME=folder)
-        check_help_and_refusals(trilith)
+        check_help_and_refusals()
         check_files(trilith.sys.platform)
         if given.url:
             check_cluster(given.url, given.pin)

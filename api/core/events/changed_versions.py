@@ -3,11 +3,11 @@ metadata."""
 
 from collections.abc import Awaitable, Callable
 
-from api.core.events.records import REMOVAL_KINDS
 from cluster.errors import suppress_refused
 from metaraft.protocol.feed import Change
 from metaraft.protocol.model import Version, VersionSelector
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
+lazy from api.core.events.records import REMOVAL_KINDS
 
 
 async def read_changed_version(

@@ -10,7 +10,6 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.commits import commit, read
 from api.core.operations.lifecycle import stored
 from api.core.operations.lifecycle.configuration import Configuration
-from api.core.operations.lifecycle.rules import Rules, ScheduledAction
 from api.core.operations.lifecycle.scan import QueryRunner, ScanStepResult, scan_next_step
 from api.core.operations.values import WriteResult
 from api.runtime.http.version_ids import normalize_for_idempotency_key
@@ -25,6 +24,7 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleScan
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectRestored
+lazy from api.core.operations.lifecycle.rules import Rules, ScheduledAction
 
 PLAN_STEPS_MAX = 20
 PLAN_ROWS_MAX = 10_000

@@ -17,7 +17,6 @@ from hypercorn.typing import HTTPScope
 from quart import Blueprint, ResponseReturnValue, g
 from werkzeug import datastructures
 
-from api.operator.console.files import file_response
 from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import PresignedLinks
@@ -29,6 +28,7 @@ from api.protocols.rest.errors import error_response
 from api.runtime.http.messages import Headers, Response
 from api.runtime.http.quart_adapter import ANY_METHOD, AdaptedResponse, to_quart_response
 from cluster.errors import Refused, TrilithError
+lazy from api.operator.console.files import file_response
 
 
 def is_console_path(path: bytes) -> bool:

@@ -37,15 +37,6 @@ from api.operator.admin.schema import (
     SavedRuns,
     ScheduleList,
 )
-from api.operator.maintenance.backups import (
-    change_schedule,
-    latest_backup,
-    latest_restore,
-    list_backup_run,
-    list_saved_runs,
-    run_restore,
-    start_backup,
-)
 from api.operator.maintenance.slow_work import SlowRequestRunner
 from api.operator.request import NO_STORE
 from api.operator.schema import HostList, LateFailure, StatusFacts
@@ -55,6 +46,15 @@ from api.runtime.workers.tasks import CancelDriveChange, run_task_in_subprocess
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
 lazy from api.operator.admin.disks.requests import execute_disk_request
+lazy from api.operator.maintenance.backups import (
+    change_schedule,
+    latest_backup,
+    latest_restore,
+    list_backup_run,
+    list_saved_runs,
+    run_restore,
+    start_backup,
+)
 
 
 def maintenance_blueprint(

@@ -5,7 +5,14 @@ from collections.abc import Callable
 
 from api.core.access.keyring import Keyring
 from api.protocols.iam.dialect import IamDialect
-from api.protocols.iam.entities import (
+from api.protocols.iam.ldap.users import LdapUsers
+from api.protocols.iam.protocol.authorization import IamAuthorizer
+from api.protocols.iam.protocol.request import IamServices, Operations
+from api.protocols.iam.sts.web_identity import Fetch, WebIdentityVerifier, fetch
+from cluster.oidc import OidcConfig
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+lazy from api.protocols.iam.entities import (
     access_keys,
     account,
     identity_policies,
@@ -15,17 +22,10 @@ from api.protocols.iam.entities import (
     unsupported,
     users,
 )
-from api.protocols.iam.entities.providers import OidcProviderHandlers
-from api.protocols.iam.ldap.users import LdapUsers
-from api.protocols.iam.protocol.authorization import IamAuthorizer
-from api.protocols.iam.protocol.request import IamServices
-from api.protocols.iam.sts import credentials
-from api.protocols.iam.sts.accounts import AccountNumberCache
-from api.protocols.iam.sts.roles import RoleHandlers
-from api.protocols.iam.sts.web_identity import Fetch, WebIdentityVerifier, fetch
-from cluster.oidc import OidcConfig
-from cluster.sealing import Sealer
-from metaraft.protocol.client import AccessMetadata
+lazy from api.protocols.iam.entities.providers import OidcProviderHandlers
+lazy from api.protocols.iam.sts import credentials
+lazy from api.protocols.iam.sts.accounts import AccountNumberCache
+lazy from api.protocols.iam.sts.roles import RoleHandlers
 
 
 def compose_iam(
@@ -46,18 +46,22 @@ def compose_iam(
     OpenID Connect issuer. `region` is the value of the condition key `aws:RequestedRegion`.
     """
     services = IamServices(meta, keyring, sealer, IamAuthorizer(meta, keyring, like_minio=like_minio), now, region)
-    assumption = RoleHandlers(AccountNumberCache(meta, keyring.root), WebIdentityVerifier(issuers, get), like_minio)
-    tables = (
-        users,
-        access_keys,
-        roles,
-        identity_policies,
-        policies,
-        instance_profiles,
-        account,
-        unsupported,
-        credentials,
-    )
-    operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
-    operations |= {} if ldap is None else ldap.operations()
-    return IamDialect(services, {**operations, **assumption.operations(), **OidcProviderHandlers(issuers).operations()})
+
+    def build_operations() -> Operations:
+        assumption = RoleHandlers(AccountNumberCache(meta, keyring.root), WebIdentityVerifier(issuers, get), like_minio)
+        tables = (
+            users,
+            access_keys,
+            roles,
+            identity_policies,
+            policies,
+            instance_profiles,
+            account,
+            unsupported,
+            credentials,
+        )
+        operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
+        operations |= {} if ldap is None else ldap.operations()
+        return {**operations, **assumption.operations(), **OidcProviderHandlers(issuers).operations()}
+
+    return IamDialect(services, build_operations)

@@ -8,8 +8,9 @@ Source: IAM User Guide, 'Making HTTP query requests'.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from copy import replace
+from functools import cached_property
 
 from api.core.access.call import Call, sdk_invocation_id
 from api.core.access.principal import ANONYMOUS, Principal, common_condition_keys
@@ -48,10 +49,15 @@ def is_iam_or_sts_request(method: str, path: bytes, query: bytes, headers: Mappi
 class IamDialect:
     """Handles IAM and STS requests. Its methods turn a TrilithError into an error response and never raise it."""
 
-    def __init__(self, services: IamServices, operations: Operations) -> None:
+    def __init__(self, services: IamServices, build_operations: Callable[[], Operations]) -> None:
         self.services = services
-        self._operations = operations
+        self._build_operations = build_operations
         self._memory = RequestBodyMemoryLimit(TOTAL_BODY_BYTES_MAX)
+
+    @cached_property
+    def _operations(self) -> Operations:
+        """The operations by name. They are built at the first request, because many clusters never use IAM or STS."""
+        return self._build_operations()
 
     async def handle(self, request: Request) -> Response:
         """Handle a request and return its response, which is an error response if the request fails."""

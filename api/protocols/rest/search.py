@@ -5,7 +5,6 @@ from collections.abc import Mapping
 
 from quart import Blueprint
 
-from api.core.operations.search import search
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_page_limit
@@ -18,6 +17,7 @@ from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.queries.objects import FindObjects
 from metaraft.protocol.search import Filter
+lazy from api.core.operations.search import search
 
 _CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "created_before", "created_after")
 

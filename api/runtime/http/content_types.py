@@ -1,9 +1,9 @@
 """Guesses the content type of a file or an object from its name."""
 
-import mimetypes
 import sys
 from collections.abc import Callable
 from functools import cache
+lazy import mimetypes
 
 
 def guess_content_type(name: str) -> str:

@@ -7,8 +7,8 @@ from typing import Any
 
 from quart import Blueprint, ResponseReturnValue, current_app, jsonify, request
 
-from api.runtime.openapi.document import Route, build_document
 from api.runtime.openapi.operations import ANY_KEY, Operation, described, openapi_operation_of
+lazy from api.runtime.openapi.document import Route, build_document
 
 
 def requested_operation() -> Operation | None:

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
-from api.steward.host_sync.envelope import Recipient
 from api.steward.host_sync.items import SETTING_PREFIX, read_shared_item, shared_item_files
 from api.steward.host_sync.registration import (
     SyncState,
@@ -46,6 +45,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
 from metaraft.protocol.node_keys import HostState
+lazy from api.steward.host_sync.envelope import Recipient
 
 ROUND_INTERVAL_S = 1.0
 """The pause between two synchronization rounds. A round in which nothing has changed costs one small query."""

@@ -22,7 +22,6 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from api.steward.host_sync.envelope import KEY_FILE, Recipient, seal_shared_files
 from api.steward.host_sync.items import (
     SETTING_PREFIX,
     back_up_cluster_key,
@@ -44,6 +43,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetSharedFiles
 from metaraft.protocol.node_keys import HostState, SharedFiles
+lazy from api.steward.host_sync.envelope import KEY_FILE, Recipient, seal_shared_files
 
 APPLIED_FILE = "shared.json"
 

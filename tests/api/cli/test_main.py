@@ -49,7 +49,7 @@ def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str,
 @pytest.mark.parametrize(
     ("words", "unused"),
     [
-        (["ls", "--dir", "none"], {"trio", "quart", "lmdb"}),
+        (["ls", "--dir", "none"], {"trio", "quart", "lmdb", "rich", "logging", "subprocess"}),
         (["--help"], {"quart", "lmdb", "chaos", "api.core.data"}),
         (["man"], {"quart", "chaos"}),
     ],
@@ -57,7 +57,7 @@ def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str,
 @pytest.mark.exhaustive
 def test_a_command_does_not_import_what_it_does_not_use(words: list[str], unused: set[str], tmp_path) -> None:
     code = (
-        "import atexit, sys; from api.cli.main import main; "
+        "import atexit, sys; from trilith import main; "
         f"atexit.register(lambda: print('imported:', *{unused}.intersection(sys.modules))); main()"
     )
     done = subprocess.run([sys.executable, "-P", "-c", code, *words], cwd=tmp_path, capture_output=True, check=False)

@@ -5,9 +5,9 @@ actions that it lacks, the API references of the individual operations.
 """
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 from functools import cache, lru_cache
 from typing import Literal
+lazy from difflib import get_close_matches
 
 from api.core.access.policies.faults import PolicyFault, format_json_value
 

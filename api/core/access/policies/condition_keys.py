@@ -11,8 +11,8 @@ global condition context keys'.
 
 import re
 from collections.abc import Iterable, Mapping
-from difflib import get_close_matches
 from functools import cache
+lazy from difflib import get_close_matches
 
 from api.core.access.policies.actions import expand_action_pattern
 

@@ -26,10 +26,10 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from decimal import Decimal
-from difflib import get_close_matches
 from functools import lru_cache
 from operator import eq, ge, gt, le, lt
 from typing import Any, NamedTuple
+lazy from difflib import get_close_matches
 
 from api.core.access.policies.faults import PolicyFault, format_json_value
 from api.core.access.policies.patterns import (

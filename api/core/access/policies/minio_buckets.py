@@ -5,9 +5,9 @@ from typing import Any
 
 import msgspec
 
-from api.core.access.policies.minio import Json, as_list, mark_as_minio_policy
 from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS, PARTIAL_ACTIONS
 from cluster.text import decode_json
+lazy from api.core.access.policies.minio import Json, as_list, mark_as_minio_policy
 
 _ARN = "arn:aws:s3:::"
 _NOT_IN_S3 = ("s3:ListAllMyBuckets", *(action for action in MINIO_ONLY_ACTIONS if action.startswith("s3:")))

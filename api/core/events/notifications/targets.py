@@ -8,7 +8,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from api.core.access.call import Call
-from api.core.events.notifications import definitions
 from api.core.events.notifications.lag import delivery_states, subscriptions_by_target
 from api.core.events.notifications.messages import send_test_event
 from api.core.events.notifications.schema import (
@@ -39,6 +38,7 @@ from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges, Subscrip
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.queries.users import GetUser
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
+lazy from api.core.events.notifications import definitions
 
 ALLOWED_USERS_MAX = 100
 """The maximum number of users in a target's allow list."""

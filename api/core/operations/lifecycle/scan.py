@@ -19,7 +19,6 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from api.core.operations.lifecycle.rules import Rules, ScheduledAction, coldest_due_transition
 from api.runtime.http.version_ids import version_id_of
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.command_and_query import Query
@@ -30,6 +29,7 @@ from metaraft.protocol.queries.lifecycle import SampleKeys
 from metaraft.protocol.queries.lifecycle_filter import LifecycleFilter
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
+lazy from api.core.operations.lifecycle.rules import Rules, ScheduledAction, coldest_due_transition
 
 STEP_ROWS = 500
 """The number of metadata rows that one step of a lifecycle scan compares with the rules. The leader reads them in about

@@ -3,7 +3,6 @@
 import msgspec
 
 from api.core.operations.lifecycle.configuration import Configuration
-from api.core.operations.lifecycle.rules import Rules
 from api.core.operations.lifecycle.scan import QueryRunner
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
@@ -17,6 +16,7 @@ from metaraft.protocol.queries.lifecycle import (
     LifecycleTotals,
     ListLifecycleScans,
 )
+lazy from api.core.operations.lifecycle.rules import Rules
 
 CACHE_BYTES_MAX = 8 * MIB
 """The maximum total size of the encoded rules in one process's cache. Decoded rules take about ten times as much

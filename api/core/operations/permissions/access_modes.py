@@ -22,9 +22,9 @@ from api.core.access.policies.actions import ACTIONS, expand_action_pattern
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.decision import Caller, decide
 from api.core.access.policies.folders import find_statements_that_open_folder
-from api.core.access.policies.minio import as_list
 from api.core.access.policies.public_access import is_open_to_some_network, is_public_statement
 from api.core.access.policies.statements import Statement, resource_types
+lazy from api.core.access.policies.minio import as_list
 
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
 

@@ -15,8 +15,6 @@ from api.core.access.call import Call
 from api.core.operations.commits import commit
 from api.core.operations.operations import Operations
 from api.core.operations.transactions.permissions import StepAuthorizer
-from api.core.operations.transactions.plan import TransactionPlan
-from api.core.operations.transactions.sources import SourceTracker
 from api.core.operations.transactions.steps import Step, attribute_errors_to_step, failed_step_number
 from api.runtime.http.conditions import add_failed_condition_header
 from api.runtime.http.messages import RequestLogFields
@@ -24,6 +22,8 @@ from api.runtime.http.version_ids import normalize_for_idempotency_key
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_unavailable
 from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import TransactionDone
+lazy from api.core.operations.transactions.plan import TransactionPlan
+lazy from api.core.operations.transactions.sources import SourceTracker
 
 _REPLAN_ERRORS = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
 """The error codes of Unavailable which mean that a transaction's plan used outdated metadata, so its steps must be

@@ -6,7 +6,6 @@ MinIO's SDKs send no role. AWS's SDKs require a role ARN, so their users send a 
 import re
 from copy import replace
 
-from api.core.access.policies.minio import validate_minio_policy
 from api.protocols.iam.protocol.arns import validation_error
 from api.protocols.iam.protocol.request import IamRequest
 from api.protocols.iam.sts.accounts import AccountNumberCache
@@ -22,6 +21,7 @@ from api.protocols.s3.protocol.xml import element, group
 from cluster.errors import suppress_refused
 from metaraft.protocol.iam.model import SESSION_S_MIN, Entity
 from metaraft.protocol.iam.queries import GetEntity
+lazy from api.core.access.policies.minio import validate_minio_policy
 
 DURATION_S_MAX = 365 * 86_400
 """The maximum session duration, as in MinIO. A session also expires together with its access key."""

@@ -14,7 +14,6 @@ from api.core.access.keyring import CachedKey
 from api.core.access.principal import ANONYMOUS
 from api.protocols.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_attributes
 from api.protocols.s3.auth.payload import parse_payload_header
-from api.protocols.s3.auth.post_signature import PostClaim
 from api.protocols.s3.auth.presigned import merge_query_headers
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signed_body import Body, open_body
@@ -23,6 +22,7 @@ from api.protocols.s3.protocol.request import AuthenticatedRequest
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.messages import Request, RequestBody
 from cluster.errors import Refused
+lazy from api.protocols.s3.auth.post_signature import PostClaim
 
 
 class Keys(Protocol):

@@ -17,7 +17,6 @@ from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.headers import encryption_headers
 from api.core.operations.buckets import Buckets
 from api.core.operations.listings import Listing
-from api.core.operations.search import ReadableAttributes, readable_attributes
 from api.core.operations.values import parse_upload_id
 from api.protocols.s3.formats import listing_xml
 from api.protocols.s3.formats.continuation_tokens import decode_token, encode_token
@@ -42,6 +41,7 @@ from metaraft.protocol.new_ids import new_version_id
 from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
+lazy from api.core.operations.search import ReadableAttributes, readable_attributes
 
 _REVISION_MARKER = re.compile("@[0-9a-f]{16}")
 

@@ -10,10 +10,10 @@ from urllib.parse import quote
 import msgspec
 
 from api.core.operations.lifecycle.configuration import Configuration, parse
-from api.core.operations.lifecycle.rules import ScheduledAction
 from api.protocols.s3.formats.structured import DocumentShape
 from api.protocols.s3.protocol import xml
 from api.runtime.http.conditions import http_date
+lazy from api.core.operations.lifecycle.rules import ScheduledAction
 
 ROOT = "LifecycleConfiguration"
 

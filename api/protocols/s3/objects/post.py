@@ -30,8 +30,6 @@ from api.core.operations.names import decode_key
 from api.core.operations.objects import Objects
 from api.core.operations.values import ObjectDescription, WriteResult
 from api.protocols.s3.auth.authentication import Keys, authenticate_access_key
-from api.protocols.s3.auth.post_policy import Policy, SizeRange, parse_policy
-from api.protocols.s3.auth.post_signature import PostClaim, parse_form_signature, verify_form_signature
 from api.protocols.s3.formats.acl import CANNED
 from api.protocols.s3.formats.headers import METADATA, parse_object_metadata, without_empty_headers
 from api.protocols.s3.formats.lifecycle import expiration_headers
@@ -59,6 +57,8 @@ from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.messages import Request, RequestBody, Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX
 from cluster.limits import Limits
+lazy from api.protocols.s3.auth.post_policy import Policy, SizeRange, parse_policy
+lazy from api.protocols.s3.auth.post_signature import PostClaim, parse_form_signature, verify_form_signature
 
 _FILENAME = "${filename}"
 _OBJECT_HEADER_PREFIXES = ("x-amz-", "if-")

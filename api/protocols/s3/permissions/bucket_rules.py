@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import get_args
 
 from api.core.access.policies.acl import canned_acl
-from api.core.access.policies.minio import strip_dialect_element
 from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
@@ -21,6 +20,7 @@ from api.protocols.s3.protocol.responses import empty_response, no_content_respo
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Ownership, PublicAccessBlock
+lazy from api.core.access.policies.minio import strip_dialect_element
 
 _OWNERSHIPS: tuple[Ownership, ...] = get_args(Ownership.__value__)
 

@@ -1,0 +1,32 @@
+"""Starts the `trilith` command, and decides how it imports its modules (`cluster.imports`)."""
+
+import gc
+import sys
+from typing import NoReturn
+
+from cluster.exit_codes import CommandExit
+from cluster.imports import lazy_imports
+from cluster.installed import install_import_version_guard
+lazy from api.cli.main import main
+
+SERVING_COMMANDS = frozenset({"up", "server", "join", "autojoin", "edge", "chaos"})
+"""The commands that run a server, in their own process or in its forks."""
+
+
+def run_command() -> None:
+    """Run the command of `sys.argv`, and exit."""
+    gc.set_threshold(20_000, 20, 50)  # as in the nodes; imports create many objects, and little garbage
+    # The mode must be set before click is imported, so the command line is not parsed yet. If another argument has the
+    # name of such a command, as a bucket may, the command only starts more slowly.
+    if SERVING_COMMANDS.intersection(sys.argv[1:]):
+        main()
+    else:
+        install_import_version_guard(_exit_after_installation)
+        with lazy_imports():
+            main()
+
+
+def _exit_after_installation() -> NoReturn:
+    message = "another version of Trilith was installed while this command ran; check its effect, and run it again"
+    sys.stderr.write(f"trilith: {message}\n")
+    sys.exit(CommandExit.UNKNOWN)

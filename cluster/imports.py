@@ -1,0 +1,38 @@
+"""Switches Python's global lazy import mode (PEP 810), in which each import runs when its name is first used.
+
+* A command runs in that mode, because it uses a small part of what its modules import.
+* A server does not. It imports at its start, so that its forks share the modules, no request waits for an import, and
+  it can report a failure when it has no free file descriptor. It defers only the imports with the keyword `lazy`, and
+  those inside the libraries that it loads with `import_libraries`.
+* No code of Trilith sets the mode in a user's process.
+"""
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+
+
+@contextmanager
+def lazy_imports() -> Iterator[None]:
+    """Make the imports of each module that is loaded in this context lazy, in all threads.
+
+    An import inside `try` stays eager. An import whose name is never used never runs, so code that needs the side
+    effect of an import calls `import_module`.
+    """
+    before = sys.get_lazy_imports()
+    sys.set_lazy_imports("all")
+    try:
+        yield
+    finally:
+        sys.set_lazy_imports(before)
+
+
+def import_libraries(*modules: str) -> None:
+    """Import modules of libraries, but not the dependencies that they need only for other features.
+
+    Name every module that the process uses. A module that is loaded later imports all of its dependencies.
+    """
+    with lazy_imports():
+        for module in modules:
+            import_module(module)
