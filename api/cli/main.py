@@ -22,10 +22,12 @@ from api.cli.commands import (
 from api.cli.grammar import load_command
 lazy from api.cli.needs_shell_hint import add_hint_which_host_to_use
 lazy from api.cli.suggestions import suggest_commands
-lazy from api.cli.windows import prepare_console
 lazy from api.client.terminal import exit_on_error
 lazy from cluster.errors import Refused
 lazy from cluster.linux import report_blocked_syscalls_as_enosys, require_linux
+
+if sys.platform == "win32":
+    lazy from api.cli.windows import prepare_console
 
 _EPILOG = """`trilith COMMAND --help` explains a command. Subcommands also accept `ls` for `list`, `create` for `add`,
 and `rm` or `delete` for `remove`. `mb` and `rb` are short for `bucket add` and `bucket remove`. Commands that print
