@@ -176,10 +176,10 @@ async def test_acknowledged_chunks_survive_kill_9(config: Config) -> None:
             client = await with_client(config, nursery)
             assert os.listdir(os.path.join(config.base, "n1", "temp")) == []
             assert (await client.status(deadline=soon())).chunks == len(acknowledged) == 9
-            first, data = next(iter(acknowledged.items()))
-            flip(Path(config.base, "n1", "space-1", f"{first[0]:02x}", first.hex()), 8192)
-            assert await client.report_corrupt_replica(first, deadline=soon()) == "bad"
+            large = next(reversed(acknowledged))  # a chunk that has a file of its own
+            flip(Path(config.base, "n1", "space-1", f"{large[0]:02x}", large.hex()), 8192)
+            assert await client.report_corrupt_replica(large, deadline=soon()) == "bad"
             process.send_signal(signal.SIGTERM)
             assert await trio.to_thread.run_sync(process.wait, 30) == 0
             nursery.cancel_scope.cancel()
-    assert os.listdir(os.path.join(config.base, "n1", "quarantine")) == [f"1-{first.hex()}"]
+    assert os.listdir(os.path.join(config.base, "n1", "quarantine")) == [f"1-{large.hex()}"]
