@@ -47,7 +47,7 @@ _PROCESS = {
     "cert": ".local.process:cert",
 }
 _BUCKET = {
-    "list": ".objects.buckets:list_buckets",
+    "list": ".objects.listing:list_buckets",
     "show": ".objects.buckets:show_bucket",
     "add": ".objects.buckets:mb",
     "set": ".objects.buckets:set_bucket",
@@ -139,7 +139,7 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
         "server": LazyCommand(".minio_server.command:server", "Run a cluster with MinIO's arguments and environment."),
         "status": LazyCommand(".local.status:status", "Show the health of hosts and disks, and what to do."),
         "bucket": _command_group(_BUCKET_HELP, _BUCKET),
-        "ls": LazyCommand(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
+        "ls": LazyCommand(".objects.listing:ls", "List buckets, or the objects of a bucket."),
         "cp": LazyCommand(".objects.copy:cp", "Upload, download or copy files and folders."),
         "rm": LazyCommand(".objects.objects:rm", "Delete objects."),
         "sync": LazyCommand(".objects.sync:sync", "Synchronize a folder and a bucket, copying only changes."),
