@@ -1,6 +1,5 @@
 """Starts the `trilith` command, and decides how it imports its modules (`cluster.imports`)."""
 
-import gc
 import sys
 from typing import NoReturn
 
@@ -15,7 +14,6 @@ SERVING_COMMANDS = frozenset({"up", "server", "join", "autojoin", "edge", "chaos
 
 def run_command() -> None:
     """Run the command of `sys.argv`, and exit."""
-    gc.set_threshold(20_000, 20, 50)  # as in the nodes; imports create many objects, and little garbage
     # The mode must be set before click is imported, so the command line is not parsed yet. If another argument has the
     # name of such a command, as a bucket may, the command only starts more slowly.
     if SERVING_COMMANDS.intersection(sys.argv[1:]):
