@@ -88,12 +88,14 @@ async def test_s05_no_method_of_a_node_takes_a_url_or_talks_to_others_than_nodes
             f"//127.0.0.1:{port}",
             "file:///etc/hosts",
         ):
-            copy = messages.CopyRequest(bytes(32), "n2", 1, bytes.fromhex(daemon_node.disk_id), url)
+            copy = messages.CopyRequest(bytes(32), "n2", 1, bytes.fromhex(on.config.chunkd[0].disk_id), url)
             assert await code(on, daemon_node, "api-1", Method.COPY_FROM, encode(copy)) == "BadAddress", url
             change = encode(ReplaceVoter(1, "1" * 32, url))
             assert await code(on, member, member.name, MemberMethod.CHANGE, change) == "BadAddress", url
         assert received == []
-        copy = messages.CopyRequest(bytes(32), "n2", 1, bytes.fromhex(daemon_node.disk_id), f"tcp:127.0.0.1:{port}")
+        copy = messages.CopyRequest(
+            bytes(32), "n2", 1, bytes.fromhex(on.config.chunkd[0].disk_id), f"tcp:127.0.0.1:{port}"
+        )
         assert await code(on, daemon_node, "api-1", Method.COPY_FROM, encode(copy)) == "NotConnected"
         assert received
         assert all(data[:1] == b"\x16" for data in received)  # only the first message of a TLS handshake

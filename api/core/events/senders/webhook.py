@@ -9,6 +9,7 @@ import hmac
 import os
 import re
 import secrets
+import ssl
 import time
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Mapping
@@ -65,7 +66,10 @@ def check(destination: Destination) -> None:
 @asynccontextmanager
 async def connect(destination: Destination) -> AsyncIterator[Sender]:
     """Yield a webhook sender that keeps its connections open between requests."""
-    tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate)
+    if destination.url.startswith("https:"):
+        tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate)
+    else:  # httpx2 needs a context, but loading the system's CAs would only cost memory
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     async with ExternalHttpClient(RESPONSE_TIMEOUT_S, lambda: tls, call_s_max=RESPONSE_TIMEOUT_S) as client:
         yield ThrottledSender(_Webhook(destination, client), CONNECTIONS_MAX, RESPONSE_TIMEOUT_S)
 

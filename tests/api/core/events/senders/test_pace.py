@@ -3,11 +3,13 @@
 from itertools import count
 from types import SimpleNamespace
 
+import httpx2
 import pytest
 import trio
 
 from api.core.events.senders import Destination, Message, webhook
 from api.core.feed.window import DeliveryWindow
+from api.runtime.outbound.http import ExternalHttpClient
 from cluster.errors import Unavailable
 
 
@@ -19,12 +21,17 @@ def deliver(monkeypatch):
         calls, errors, window, ended = [], set(), DeliveryWindow(0, 32), trio.lowlevel.ParkingLot()
         window.add([SimpleNamespace(revision=n, number=n, key=str(n)) for n in range(1, events + 1)], bool)
 
-        async def post(_, request):
+        async def post(request):
             calls.append(trio.current_time())
             await trio.sleep(0.002)
-            head, response = await respond(int(request.rpartition(b"\n")[2])), webhook._Response()
-            response.parser.feed_data(f"HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n".encode())
-            return response
+            status, *fields = (await respond(int(request.content))).split("\r\n")
+            headers = [field.split(": ") for field in fields]
+            return httpx2.Response(int(status[:3]), headers=headers, stream=httpx2.ByteStream(b""))
+
+        def open_client(*arguments, **options):
+            client = ExternalHttpClient(*arguments, **options)
+            client._transport = httpx2.MockTransport(post)
+            return client
 
         async def attempt(change):
             try:
@@ -35,7 +42,7 @@ def deliver(monkeypatch):
                 window.fail(change, trio.current_time())
             ended.unpark()
 
-        monkeypatch.setattr(webhook._Webhook, "_post", post)
+        monkeypatch.setattr(webhook, "ExternalHttpClient", open_client)
         destination = Destination("http://127.0.0.1/", signing_secret=webhook.new_signing_secret())
         with trio.move_on_after(until_s):
             async with webhook.connect(destination) as sender, trio.open_nursery() as nursery:
