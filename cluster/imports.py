@@ -12,20 +12,30 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
 
+_LAZY_PACKAGES = sys.stdlib_module_names | {
+    *("api", "chunkd", "cluster", "metaraft"),
+    *("click", "msgspec", "pysyncobj", "rich", "structlog", "trio"),
+    *("flask", "hypercorn", "jinja2", "quart", "quart_trio", "werkzeug"),
+}
+"""The packages whose own imports become lazy. Other libraries import as usual, because not all code works in that mode:
+`import requests` then no longer provides `requests.adapters`, for example."""
+
 
 @contextmanager
 def lazy_imports() -> Iterator[None]:
-    """Make the imports of each module that is loaded in this context lazy, in all threads.
+    """Make the imports of `_LAZY_PACKAGES` lazy in each module that is loaded in this context, in all threads.
 
     An import inside `try` stays eager. An import whose name is never used never runs, so code that needs the side
     effect of an import calls `import_module`.
     """
-    before = sys.get_lazy_imports()
+    mode, other_filter = sys.get_lazy_imports(), sys.get_lazy_imports_filter()
+    sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").partition(".")[0] in _LAZY_PACKAGES)
     sys.set_lazy_imports("all")
     try:
         yield
     finally:
-        sys.set_lazy_imports(before)
+        sys.set_lazy_imports(mode)
+        sys.set_lazy_imports_filter(other_filter)
 
 
 def import_libraries(*modules: str) -> None:

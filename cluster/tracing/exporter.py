@@ -30,6 +30,7 @@ from opentelemetry.trace import (
     set_span_in_context,
 )
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+from requests.adapters import HTTPAdapter
 
 from cluster.outside_proxy import proxy_url
 from cluster.outside_tls import outbound_tls_context
@@ -54,7 +55,7 @@ class _RequestIdGenerator(IdGenerator):
         return trace_id_for_request(self.request)
 
 
-class _OutboundTlsAdapter(requests.adapters.HTTPAdapter):
+class _OutboundTlsAdapter(HTTPAdapter):
     """An HTTP adapter that uses `outbound_tls_context`. The SDK adds the certificates from the `OTEL_*` variables."""
 
     def __init__(self) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 lazy from cryptography.hazmat.primitives import ciphers, hashes
 lazy from cryptography.hazmat.primitives import hmac as macs
+lazy from cryptography.hazmat.primitives.ciphers import algorithms, modes
 
 from api.core.encryption.sealing import (
     KEY_BYTES,
@@ -81,8 +82,8 @@ class PartKey:
     def cipher_stream_at_offset(self, offset: int) -> ciphers.CipherContext:
         """Return a cipher context that encrypts or decrypts the part's bytes sequentially from `offset` on."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
-        counter = ciphers.modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
-        stream = ciphers.Cipher(ciphers.algorithms.AES(self.secret), counter).encryptor()
+        counter = modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
+        stream = ciphers.Cipher(algorithms.AES(self.secret), counter).encryptor()
         if skipped:
             stream.update(bytes(skipped))
         return stream

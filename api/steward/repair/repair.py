@@ -29,9 +29,11 @@ from api.core.data.coding.fragments import Fragment
 from api.core.data.space import disks_in_use
 from api.runtime.workers.throttle import BandwidthLimiter
 from api.runtime.workers.worker import record_step_progress
+from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import LocatedChunk, LocatedFile
 from api.steward.repair.rebuild import rebuild_chunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
+from api.steward.repair.stripe_plan import plan_chunk_repair
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import BATCH_BYTES_MAX, BATCH_CHUNKS_MAX
 from cluster.errors import Corrupt, TrilithError
@@ -43,8 +45,6 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
-lazy from api.steward.repair.decoding import decode_fragments
-lazy from api.steward.repair.stripe_plan import plan_chunk_repair
 
 CALLS_PER_DISK = 4
 """Maximum number of concurrent repair calls that read from one disk. The same limit applies separately to calls that

@@ -21,6 +21,7 @@ from api.steward.repair.rebuild import QuarantinedReplicas
 from api.steward.repair.repair import OnMade, Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from api.steward.repair.spreading import plan_repair_on_temporary_disks
+from api.steward.repair.stripe_plan import plan_chunk_repair
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -31,7 +32,6 @@ from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
-lazy from api.steward.repair.stripe_plan import plan_chunk_repair
 
 _QUERY_ATTEMPTS = 2
 """How many times a daemon is queried for one page of chunks. A single lost response should not make an entire replica

@@ -77,9 +77,15 @@ class SenderModule(Protocol):
     def connect(self, destination: Destination) -> AbstractAsyncContextManager[Sender]: ...
 
 
+_LIBRARIES = {"amqp": "pika", "kafka": "confluent_kafka", "nats": "nats"}
+"""The optional library of each kind of target that needs one."""
+
+
 def load_sender_module(kind: str) -> SenderModule:
     """Import and return the sender module for a kind of target. Raises `Refused` if its library is not installed."""
     try:
+        if library := _LIBRARIES.get(kind):
+            import_module(library)  # in a command, the sender's own imports are lazy, and would fail only later
         return import_module(f"{__name__}.{kind}")
     except ModuleNotFoundError as error:
         raise Refused(

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from contextlib import nullcontext
 
 import pytest
 import trio
@@ -9,6 +10,7 @@ import trio
 from api.core.events.senders import KIND_BY_SCHEME, Destination, Message, broker, load_sender_module
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import Refused, Unavailable
+from cluster.imports import lazy_imports
 from cluster.ports import free_loopback_ports
 from tests.polling import until
 
@@ -50,11 +52,12 @@ def test_a_url_names_several_servers_and_an_encoded_path():
 
 
 @pytest.mark.parametrize(("kind", "module"), [("kafka", "confluent_kafka"), ("nats", "nats"), ("amqp", "pika")])
-def test_a_missing_library_names_its_extra(monkeypatch, kind, module):
+@pytest.mark.parametrize("mode", [nullcontext, lazy_imports], ids=["server", "command"])
+def test_a_missing_library_names_its_extra(monkeypatch, kind, module, mode):
     monkeypatch.delitem(sys.modules, f"api.core.events.senders.{kind}", raising=False)
     for name in [module, *(name for name in sys.modules if name.startswith(f"{module}."))]:
         monkeypatch.setitem(sys.modules, name, None)
-    with pytest.raises(Refused, match=rf"install trilith\[{kind}\]"):
+    with mode(), pytest.raises(Refused, match=rf"install trilith\[{kind}\]"):
         load_sender_module(kind)
 
 
