@@ -73,7 +73,7 @@ async def site(members: int, level: int = LEVEL) -> AsyncIterator[ResizedMembers
             trio.open_nursery() as nursery,
         ):
             cluster = ResizedMembers(config, running, client, operator, nursery)
-            await cluster.serves()
+            await (cluster.serves() if level == LEVEL else operator.wait_for_leader())
             yield cluster
 
 
