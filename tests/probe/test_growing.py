@@ -89,8 +89,6 @@ def start_released(site, server):
     unpack("cluster-2", server.folder)
     site.mode.configure(server.folder, {}, {})
     server.up("--port", "9000")
-    assert "trilith level --raise" in server.run("host", "add", "--address", server.address, code=None).stderr
-    server.run("level", "--raise", "3")
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
+from cluster.feature_level import LEVEL_MIN
 from cluster.local.sections import edit_config
 from cluster.ports import free_loopback_ports
-from metaraft.rows.schema import LEVEL_MIN
 from tests.driver import NEEDED, Http, trilith, wait
 from tests.long_timeouts import use_long_timeouts
 from tests.probe.mounted_drives import Drives
@@ -23,6 +23,7 @@ from tests.stored.clusters import (
     assert_recorded_contents,
     backups_before_upgrade,
     prepared,
+    restored,
     stored_cluster,
     without_steward,
 )
@@ -58,8 +59,8 @@ sys.exit(__main__.main())
 
 LATER_MEMBER = """
 import sys
-from metaraft.rows import schema
-schema.LEVEL = schema.LEVEL_MIN + 1
+from cluster import feature_level
+feature_level.LEVEL = feature_level.LEVEL_MIN + 1
 from metaraft.__main__ import main
 del sys.argv[1 : sys.argv.index("--config")]
 sys.exit(main())
@@ -81,7 +82,7 @@ def assert_objects(http):
         assert http("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
 
 
-@pytest.mark.parametrize("number", [1, pytest.param(2, marks=pytest.mark.guarantee), 3, 4, 5, 6])
+@pytest.mark.parametrize("number", [1, 2, 3, 4, pytest.param(5, marks=pytest.mark.guarantee), 6])
 def test_the_raise_continues_after_a_kill_at_each_step_and_keeps_its_first_backup(number, folder):
     unpack(f"killed-{number}", folder)
     cluster, level = without_steward(prepared(folder / "cluster")), RELEASES[number - 1].level
@@ -112,13 +113,8 @@ def test_the_backup_from_before_the_raise_can_be_restored(folder):
     with without_steward(prepared(folder / "cluster")) as cluster:
         assert Http(cluster.access())("PUT", "/objects/later", b"later").status == 201
     (backup,) = folder.rglob("before-level-*.snapshot")
-    kept = backup.rename(folder / backup.name)
-    try:
-        trilith("backup", "restore", kept, cluster.folder, "--yes", "--port=0", "--admin-port=0")
-        assert_objects(http := Http(cluster.access()))
-        assert http("GET", "/objects/later").status == 404
-    finally:
-        cluster.down(check=False)
+    with restored(backup, cluster.folder) as new:
+        assert_recorded_contents(folder, new.folder)
 
 
 # ---- three hosts
@@ -165,11 +161,11 @@ def test_two_of_three_hosts_upgrade_the_cluster_and_the_third_follows(site, host
 @pytest.mark.parametrize("step", steps_from(2))
 def test_other_members_finish_the_raise_of_a_member_that_is_killed(site, hosts, step):
     first, *others = hosts
-    with first.popen(killed_member(first.folder, step)) as member:
-        site.callback(member.kill)
-        wait((first.folder / "run/meta-1.pid").exists)
-        start(others[0])
-        assert member.wait(240) == -signal.SIGKILL
+    member = first.popen(killed_member(first.folder, step))
+    site.callback(member.wait)
+    site.callback(member.kill)
+    start(others[0])
+    assert member.wait(240) == -signal.SIGKILL
     start(others[1])
     wait(others[1].status, lambda found: found.get("level") == LEVEL_MIN)
     start(first)

@@ -23,9 +23,9 @@ import pytest
 from chaos.harness.namespaces import host_address, in_host_namespace, namespace_name
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
+from cluster.feature_level import LEVEL
 from cluster.ports import free_loopback_ports
 from metaraft.protocol.model import CODED_BYTES_MIN
-from metaraft.rows.schema import LEVEL
 from tests.driver import NEEDED, Http, trilith
 from tests.driver.real import connected_hosts
 from tests.load import load_in_threads

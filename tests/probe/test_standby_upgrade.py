@@ -1,5 +1,7 @@
 """A standby of the latest release follows this version, and its stored data can be promoted by this version."""
 
+import json
+
 import pytest
 
 from tests.driver import NEEDED
@@ -30,7 +32,7 @@ def run_previous_release(site, server):
 
 
 def assert_version(server, version):
-    assert [one["version"] for one in server.status()["members"]] == [version]
+    assert [one["version"] for one in json.loads(server.run("level", "--json").stdout)["members"]] == [version]
 
 
 def test_a_stored_standby_is_promoted_without_its_primary(site, pair):

@@ -14,9 +14,9 @@ from botocore.exceptions import ClientError
 from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from cluster.feature_level import LEVEL_MIN
 from cluster.local.supervisor import RUN_NAME
 from cluster.text import plural
-from metaraft.rows.schema import LEVEL_MIN
 from tests.driver import Http
 from tests.polling import block_until
 from tests.stored import make, make_3, unpack
@@ -24,6 +24,7 @@ from tests.stored.clusters import (
     assert_recorded_contents,
     backups_before_upgrade,
     prepared,
+    restored,
     stored_cluster,
     without_steward,
 )
@@ -104,6 +105,20 @@ def test_the_full_backup_of_a_release_is_restored(number: int, folder: Path) -> 
     unpack(f"full-backup-of-cluster-{number}", backup := folder.with_name("backup"))
     keys = f"--cluster-key-file={backup}/cluster.key", f"--credentials-file={backup}/credentials.json"
     check_return(number, folder, "backup", "restore", str(backup), str(folder), "--members=1", "--apis=1", *keys)
+
+
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_the_metadata_backup_of_each_release_is_restored(number: int, folder: Path) -> None:
+    unpack(f"backup-{number}", folder)
+    unpack(f"cluster-{number}", old := folder / "old")
+    with restored(folder / "metadata.snapshot", old) as cluster:
+        assert cluster.status()["level"] == LEVEL_MIN
+        for (bucket, key), data in make.OBJECTS.items():
+            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+        if number > 1:
+            contents = read_contents(str(cluster.folder), RELEASES[number - 1].level)
+            assert bodies(contents).items() >= bodies(recorded_contents(number)).items()
+            check_permissions(cluster)
 
 
 def check_return(number: int, folder: Path, *command: str) -> None:

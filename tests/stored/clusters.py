@@ -1,11 +1,13 @@
 """Prepares the stored clusters for a start, and compares what they serve with what was recorded."""
 
 import json
+from contextlib import contextmanager
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from metaraft.backup.backup_file import read_manifest
 from metaraft.server.upgrade import BACKUP_FILE
+from tests.driver import trilith
 from tests.long_timeouts import use_long_timeouts
 from tests.ports import move_to_own_ports
 from tests.stored import make, unpack
@@ -33,6 +35,18 @@ def without_steward(cluster):
     (cluster.folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
     (cluster.folder / RUN_NAME / f"steward-1{STOP_SUFFIX}").touch()
     return cluster
+
+
+@contextmanager
+def restored(backup, old):
+    """The running cluster that a metadata backup and the disks of the stopped cluster in `old` give."""
+    new = old.with_name("new")
+    keys = f"--cluster-key-file={old}/cluster.key", f"--credentials-file={old}/credentials.json"
+    trilith("backup", "restore", backup, new, *keys, "--members=1", "--apis=1", "--port=0", "--admin-port=0")
+    for disk in sorted(old.glob("chunk-?")):
+        trilith("backup", "adopt", disk, "--dir", new)
+    with without_steward(prepared(new)) as cluster:
+        yield cluster
 
 
 def backups_before_upgrade(parent):

@@ -229,7 +229,7 @@ def make_volume(count: int, parent: Path) -> None:
     for folder in folders:
         _mount_drive(folder)
     with _recorded_server(volumes.name_of(count, NUMBER), folders, volumes.VARIABLES) as (url, record):
-        fill_volume(str(folders[0]))
+        volumes.fill_volume(str(folders[0]))
         record()
         _set_domain(folders[0], url)
         volumes.verify_volume(count, url, NUMBER)
@@ -247,7 +247,7 @@ def make_growing_volume(parent: Path) -> None:
         _mount_drive(folder)
     first = str(folders[0])
     with _server(name, folders[:1], volumes.VARIABLES) as (url, record):
-        fill_volume(first)
+        volumes.fill_volume(first)
         for key in ("second", "third"):
             make.client(first, "s3").put_object(Bucket="photos", Key=key, Body=key.encode() + volumes.OBJECTS["file"])
         record()
@@ -307,30 +307,6 @@ def _recorded_server(name: str, folders: list[Path], variables: dict[str, str]) 
     subprocess.run(
         ["tar", "--sparse", "--sort=name", "-C", parent, "-cJf", HERE / f"{name}.tar.xz", *files], check=True
     )
-
-
-def fill_volume(folder: str) -> None:
-    s3, iam = make.client(folder, "s3"), make.client(folder, "iam")
-    for bucket in ("photos", "versions", "open"):
-        s3.create_bucket(Bucket=bucket)
-    s3.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})
-    for key, data in volumes.OBJECTS.items():
-        if key == "encrypted":
-            s3.put_object(Bucket="photos", Key=key, Body=data, ServerSideEncryption="AES256")
-        else:
-            s3.put_object(Bucket="photos", Key=key, Body=data, Tagging="colour=blue", Metadata={"kind": key})
-            s3.put_object(Bucket="versions", Key="k", Body=data)
-    s3.put_object(Bucket="versions", Key="gone", Body=b"gone")
-    s3.delete_object(Bucket="versions", Key="gone")
-    s3.put_object(Bucket="open", Key="k", Body=b"public")
-    make.Cluster(folder).json("PUT", "/buckets/open/access", {"access": "public-read"})
-    read = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*"}
-    document = json.dumps({"Version": "2012-10-17", "Statement": [read]})
-    policy = iam.create_policy(PolicyName="read-photos", PolicyDocument=document)["Policy"]
-    iam.create_user(UserName="reader")
-    iam.attach_user_policy(UserName="reader", PolicyArn=policy["Arn"])
-    given = {"access_key": volumes.READER[0], "secret_key": volumes.READER[1]}
-    make.Cluster(folder, "operator").json("POST", "/users/reader/keys", given)
 
 
 def _mount_drive(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Records a store that was killed, a cluster of three hosts, and a primary with its standby.
+"""Records a store that was killed, a metadata backup, a cluster of three hosts, and a primary with its standby.
 
 `RECORDED_PROGRAM` is the `trilith` of an earlier release, installed with its own `constraints.txt`. As root:
 
@@ -7,10 +7,11 @@
 | archive | has |
 |---|---|
 | `killed-N` | the folder `cluster` of release number N, whose database lacks most entries of its log |
+| `backup-N` | the file `metadata.snapshot`, which is a metadata backup of `cluster-N` |
 | `hosts-N` | the folders `1`, `2` and `3` of the hosts with these numbers in `chaos.harness.namespaces` |
 | `standby-N` | the volumes `primary` and `standby` of two servers, on the hosts 1 and 2 |
 
-Each archive also has `contents.json`, which is what `contents.read_by_s3` returned before the stop.
+Each of the other archives also has `contents.json`, which is what `contents.read_by_s3` returned before the stop.
 """
 
 import json
@@ -29,9 +30,8 @@ from chaos.harness.namespaces import connected_hosts, host_address, in_host_name
 from tests.driver.standbys import wait_until_caught_up
 from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until, kill
-from tests.stored import make, volumes
+from tests.stored import make, unpack, volumes
 from tests.stored.contents import formatted, read_by_s3
-from tests.stored.record import fill_volume
 
 
 def record_killed(parent, number):
@@ -54,6 +54,25 @@ def record_killed(parent, number):
     kill(int(file.read_text().split()[0]) for file in files)
     shutil.rmtree(folder / "run")
     early.replace(database)
+
+
+def record_backup(parent, number):
+    """Only the member runs, so the backup matches the disks of the stored cluster."""
+    unpack(f"cluster-{number}", folder := parent / "cluster")
+    (folder / "run").mkdir(mode=0o700)
+    member = Path(make.PROGRAM).with_name("python"), "-P", "-m", "metaraft", "--node=meta-1"
+    with subprocess.Popen([*member, "--config", folder / "cluster.toml"], stderr=subprocess.PIPE, text=True) as process:
+        try:
+            next(line for line in process.stderr if '"ready"' in line)
+            run(
+                *(("snapshot", "save") if number < 3 else ("backup", "add")),
+                parent / "metadata.snapshot",
+                "--dir",
+                folder,
+            )
+        finally:
+            process.terminate()
+    shutil.rmtree(folder)
 
 
 def record_hosts(parent, _number):
@@ -87,7 +106,7 @@ def record_standby(parent, _number):
     with connected_hosts(2), ExitStack() as running:
         running.enter_context(server(1, primary))
         with in_host_namespace(1):
-            fill_volume(str(primary))
+            volumes.fill_volume(str(primary))
             token = make.trilith(primary, "standby", "add", "second", f"--origin=http://{host_address(1)}:9000")
         running.enter_context(server(2, standby, f"--standby={token.strip()}"))
         with in_host_namespace(1):
@@ -126,5 +145,6 @@ if __name__ == "__main__":
     work.mkdir()
     os.environ |= NO_USER_STATE_ENV
     kind, release = name.split("-")
-    {"killed": record_killed, "hosts": record_hosts, "standby": record_standby}[kind](work, int(release))
+    record = {"killed": record_killed, "backup": record_backup, "hosts": record_hosts, "standby": record_standby}
+    record[kind](work, int(release))
     make.pack(str(work), str(Path(__file__).with_name(f"{name}.tar.xz")))

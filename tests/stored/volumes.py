@@ -14,7 +14,7 @@ import pytest
 import requests
 from botocore.exceptions import ClientError
 
-from tests.stored import unpack
+from tests.stored import make, unpack
 from tests.stored.contents import read_by_s3
 from tests.stored.make import client_at
 from tests.stored.releases import RELEASES
@@ -48,6 +48,31 @@ def unpack_volume(count: int, parent: Path, release: int = NEWEST) -> list[Path]
     """Unpack the volume of `count` folders into `parent`, and return the folders `d1`, `d2`, ..."""
     unpack(name_of(count, release), parent)
     return [parent / f"d{number}" for number in range(1, count + 1)]
+
+
+def fill_volume(folder: str) -> None:
+    """Write the contents of a volume to a running server."""
+    s3, iam = make.client(folder, "s3"), make.client(folder, "iam")
+    for bucket in ("photos", "versions", "open"):
+        s3.create_bucket(Bucket=bucket)
+    s3.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})
+    for key, data in OBJECTS.items():
+        if key == "encrypted":
+            s3.put_object(Bucket="photos", Key=key, Body=data, ServerSideEncryption="AES256")
+        else:
+            s3.put_object(Bucket="photos", Key=key, Body=data, Tagging="colour=blue", Metadata={"kind": key})
+            s3.put_object(Bucket="versions", Key="k", Body=data)
+    s3.put_object(Bucket="versions", Key="gone", Body=b"gone")
+    s3.delete_object(Bucket="versions", Key="gone")
+    s3.put_object(Bucket="open", Key="k", Body=b"public")
+    make.Cluster(folder).json("PUT", "/buckets/open/access", {"access": "public-read"})
+    read = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*"}
+    document = json.dumps({"Version": "2012-10-17", "Statement": [read]})
+    policy = iam.create_policy(PolicyName="read-photos", PolicyDocument=document)["Policy"]
+    iam.create_user(UserName="reader")
+    iam.attach_user_policy(UserName="reader", PolicyArn=policy["Arn"])
+    given = {"access_key": READER[0], "secret_key": READER[1]}
+    make.Cluster(folder, "operator").json("POST", "/users/reader/keys", given)
 
 
 def read_volume(endpoint: str, root: tuple[str, str] = ROOT) -> dict[str, Any]:
