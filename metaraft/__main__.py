@@ -27,6 +27,7 @@ from cluster.config import FILE_NAME, Config, MemberConfig, check_folder_availab
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
+from cluster.feature_level import LEVEL_MIN
 from cluster.identity import load_identity
 from cluster.idle import run_idle_tracker
 from cluster.log import get_logger
@@ -44,7 +45,6 @@ from metaraft.repair.start import (
     repair_files_before_start,
     request_repair,
 )
-from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.crash_marker import check_last_crash, enable_crash_marker
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import MemberRemoved, MemberRetired

@@ -10,9 +10,9 @@ import pytest
 
 from api.cli.monitoring.commands import ALERTS
 from cluster.config import Config
+from cluster.feature_level import LEVEL
 from cluster.limits import GIB, KIB, MIB, RENAMED_SETTINGS, Limits, Timings
 from cluster.local.common_settings import COMMON_SETTINGS
-from metaraft.rows.schema import LEVEL
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))

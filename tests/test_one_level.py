@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from metaraft.rows.schema import LEVEL_MIN
+from cluster.feature_level import LEVEL_MIN
 
 ROOT = Path(__file__).parents[1]
 
@@ -22,8 +22,6 @@ REPLAY = (
     "cluster/local/create.py",  # nor does a restored cluster know it
 )
 CLIENT = tuple(f"metaraft/protocol/{name}.py" for name in ("calls", "channels", "client", "shared_reads", "upgrade"))
-
-CURRENT = {"LEVEL", "LEVEL_MIN", "LEVEL_MIN_VERSION", "FOUNDING_LEVEL"}
 
 _LEVEL_VALUE = re.compile(r"_?((feature|founding)_)?level(_max)?|.*_LEVEL")
 _IN_TEXT = re.compile(rf"\b(?:feature|[bB]elow|[fF]rom|[aA]t) level [1-{LEVEL_MIN - 1}]\b")
@@ -45,14 +43,13 @@ def is_level(node):
 
 def old_level_names(source):
     """The constants of a module of the replay that stand for a level."""
-    constants = {
+    return {
         name.id
         for node in ast.parse(source).body
         if isinstance(node, ast.Assign)
         for name in ast.walk(node.targets[0])
         if isinstance(name, ast.Name) and "LEVEL" in name.id.split("_") and is_old_number(node.value, LEVEL_MIN + 1)
     }
-    return constants - CURRENT
 
 
 def lines_with_old_levels(source, names):

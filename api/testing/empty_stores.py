@@ -47,12 +47,12 @@ from cluster.config import (
     dump,
 )
 from cluster.disk import Disk, StrPath
+from cluster.feature_level import LEVEL
 from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
 from cluster.local.first_layout import was_created_by_server_command
 from cluster.log import configure
 from cluster.process import raise_open_files_limit
 from metaraft.protocol.model import DEFAULT_BUCKET
-from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import create_member_files
 lazy from api.steward.process import run_steward

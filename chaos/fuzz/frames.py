@@ -23,8 +23,8 @@ from chunkd.protocol import messages as chunk_messages
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.config import ChunkdConfig, Config, MemberConfig, UnixAddress, parse_address
 from cluster.errors import UNDECODABLE
+from cluster.feature_level import LEVEL
 from cluster.identity import OPERATOR_NAME
-from cluster.local.create import FOUNDING_LEVEL
 from cluster.rpc import frames
 from cluster.rpc.frames import FrameError, FrameParser, Kind
 from cluster.rpc.handshake import Hello
@@ -187,7 +187,7 @@ class FrameFuzzer:
         if isinstance(value, Envelope) and random.random() < _PLAUSIBLE_FIELDS_SHARE:
             value = msgspec.structs.replace(
                 value,
-                version=FOUNDING_LEVEL,
+                version=LEVEL,
                 space=1,
                 key=random.randbytes(16),
                 not_after_ms=int(time.time() * 1000) + 60_000,

@@ -44,6 +44,7 @@ from cluster.config import (
 )
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
+from cluster.feature_level import LEVEL
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.first_layout import LAYOUTS
@@ -71,9 +72,6 @@ from cluster.volumes import describe_missing_durability
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
-
-FOUNDING_LEVEL = 7
-"""The feature level of a new cluster, which is the highest that this version supports."""
 
 DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
@@ -315,7 +313,7 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
-        founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restore takes the level from the backup
+        founding_level=LEVEL if origin is None else 1,  # a restore takes the level from the backup
         copies=shape.copies or (_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks))),
         member=tuple(
             MemberConfig(

@@ -25,6 +25,7 @@ from blake3 import blake3
 
 from cluster.disk import sync_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.feature_level import LEVEL
 from cluster.limits import MIB
 from metaraft.journal.records import HEADER_BYTES, decode_header
 from metaraft.protocol.clock import TOLERANCE_MS
@@ -34,7 +35,7 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import all_disks
 from metaraft.rows.named_keys import iter_named_keys_with_uses
-from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, prefix_range_end, space_key
+from metaraft.rows.schema import SCHEMA, STATE_KEY, Kind, Reader, Space, State, prefix_range_end, space_key
 from metaraft.snapshot.row_sums import ProgressCallback, verify_and_sum_rows
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
 from metaraft.storage.inspect import read_database_identity, set_hash_mismatch_error, set_hash_to_bytes

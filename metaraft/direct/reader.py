@@ -29,6 +29,7 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity
 from cluster.idle import sleep_while_idle
 from cluster.limits import DRIVE_WAIT_S
@@ -67,7 +68,7 @@ from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransaction
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.lookups import access_changes_since, bucket_row
-from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
+from metaraft.rows.schema import APPLIED_KEY, SCHEMA
 from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 lazy from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS

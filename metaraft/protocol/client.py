@@ -16,6 +16,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.fairness import drive_stalled_at
+from cluster.feature_level import LEVEL_MIN
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_next_poll
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
@@ -48,7 +49,6 @@ from metaraft.protocol.retry import (
 from metaraft.protocol.shared_reads import RoundRobinReads
 from metaraft.protocol.upgrade import upgrading_error
 from metaraft.raft.membership import Membership
-from metaraft.rows.schema import LEVEL_MIN
 
 MEMBERSHIP_POLL_S = 1.0
 """The interval at which the client fetches the current membership from a member."""

@@ -8,8 +8,8 @@ import re
 from collections.abc import Sequence
 
 from cluster.errors import Unavailable
+from cluster.feature_level import LEVEL_MIN, LEVEL_MIN_VERSION
 from metaraft.protocol.messages import MemberStatus
-from metaraft.rows.schema import LEVEL_MIN, LEVEL_MIN_VERSION
 from trilith import __version__
 
 SAFETY_FIXES: dict[int, tuple[str, ...]] = {}

@@ -95,15 +95,6 @@ from metaraft.protocol.model import Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """The version of the row formats. A database with another version cannot be opened."""
 
-LEVEL = 7
-"""The highest feature level that this release supports."""
-
-LEVEL_MIN = 7
-"""The lowest feature level at which this release serves. A store below it raises itself at its start."""
-
-LEVEL_MIN_VERSION = "0.5.0"
-"""The first release that supports `LEVEL_MIN`."""
-
 REVISION_MAX = (1 << 64) - 1
 DISK_ID_BYTES = 16
 CHUNK_ID_BYTES = 32

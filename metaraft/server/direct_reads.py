@@ -22,6 +22,7 @@ import msgspec
 import trio
 
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, TransferStream
@@ -32,7 +33,7 @@ from metaraft.protocol.messages import QUERY_BYTES_MAX, encode
 from metaraft.raft.core import CoreStatus
 from metaraft.rows.cold_pages import MayBlock
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.rows.schema import SCHEMA
 from metaraft.server.reads import SERVE_TIME_SLICE_S
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store

@@ -19,10 +19,10 @@ import math
 from collections.abc import Callable, Mapping
 
 from cluster.errors import Unavailable
+from cluster.feature_level import LEVEL, LEVEL_MIN
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import LAG_ENTRIES_MAX, Membership
-from metaraft.rows.schema import LEVEL, LEVEL_MIN
 from metaraft.server.proposals import not_leader_error
 
 REPORT_AGE_S_MAX = 5.0

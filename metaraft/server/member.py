@@ -24,6 +24,7 @@ from cluster.config import Address, Config, MemberConfig
 from cluster.containment import log_or_reraise_connection_error
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity
 from cluster.idle import record_activity, sleep_until_next_poll
 from cluster.limits import DRIVE_WAIT_S, MAP_PERCENT_MAX, MIB, Limits
@@ -61,7 +62,6 @@ from metaraft.raft.core import RaftCore
 from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_ENTRIES_MAX
 from metaraft.raft.messages import Message, SlowSync, decode_message, encode_message
-from metaraft.rows.schema import LEVEL
 from metaraft.server import proposals
 from metaraft.server.compaction import Compaction
 from metaraft.server.direct_reads import DirectReads

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, parse_address
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL_MIN
 from cluster.idle import is_avoiding_drive_access, is_idle, sleep_while_idle
 from cluster.limits import LARGE_DATABASE_BYTES_MIN
 from cluster.local.hosts import moved_member_address, pending_address_change
@@ -48,7 +49,6 @@ from metaraft.raft.membership import (
     ReplaceVoter,
     is_incarnation,
 )
-from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store

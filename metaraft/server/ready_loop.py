@@ -27,6 +27,7 @@ from math import inf
 import trio
 
 from cluster.errors import TrilithError, Unavailable
+from cluster.feature_level import LEVEL_MIN
 from cluster.idle import is_idle, record_activity, record_drive_use
 from cluster.limits import DRIVE_WAIT_S, Limits, Timings
 from cluster.log import get_logger
@@ -40,7 +41,6 @@ from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.core import CoreStatus, RaftCore, Ready
 from metaraft.raft.membership import Change, Membership, next_learner_promotion
 from metaraft.raft.messages import HUNG_SYNC_S, AppendEntries, Message, SlowSync
-from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.health_reports import HealthReports, disk_full_error
 from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
 from metaraft.server.reads import PendingRead

@@ -19,6 +19,7 @@ import trio
 from cluster.config import Config, MemberConfig
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import TrilithError
+from cluster.feature_level import LEVEL_MIN
 from cluster.identity import NodeIdentity, read_cluster_keys
 from cluster.local.hosts import local_nodes_only
 from cluster.log import get_logger
@@ -28,7 +29,6 @@ from metaraft.backup.save import ProgressListener, save_backup
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.upgrade import choose_raising_slot, unmet_precondition
-from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.member import Member
 

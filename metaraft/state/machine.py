@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import UNDECODABLE
+from cluster.feature_level import LEVEL
 from metaraft.protocol import commands
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
@@ -36,16 +37,7 @@ from metaraft.raft.membership import Membership, decode_membership_change
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.pause import PAUSE_KEY, is_paused
 from metaraft.rows.results import CommandResultStore
-from metaraft.rows.schema import (
-    LEVEL,
-    MEMBERSHIP_KEY,
-    STATE_KEY,
-    Reader,
-    Rows,
-    Space,
-    State,
-    space_key,
-)
+from metaraft.rows.schema import MEMBERSHIP_KEY, STATE_KEY, Reader, Rows, Space, State, space_key
 from metaraft.state import (
     backups,
     buckets,

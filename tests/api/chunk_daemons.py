@@ -22,6 +22,7 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
 from chunkd.store.layout import format_disk
 from cluster.config import Config
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.memory import memory_budget
@@ -42,7 +43,6 @@ from metaraft.protocol.queries.chunks import (
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from metaraft.protocol.results import Result
-from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk

@@ -11,6 +11,7 @@ from api.core.operations.names import is_possible_bucket_name
 from api.core.operations.permissions.accounts import Accounts
 from api.core.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -23,7 +24,6 @@ from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.retry import level_too_low_error
 from metaraft.rows.lookups import access_changes, access_changes_since, access_revision
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
 
 type Hook = Callable[[Command | Query], Awaitable[object]]

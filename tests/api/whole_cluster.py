@@ -23,6 +23,7 @@ from api.process import start_services
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
+from cluster.feature_level import LEVEL
 from cluster.identity import Credentials, NodeIdentity, write_cluster_keys
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits, Timings
@@ -30,7 +31,6 @@ from cluster.log import redirect_log_to_file
 from cluster.oidc import OidcConfig
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import create_member_files
 from tests.chunkd.daemon import node_store

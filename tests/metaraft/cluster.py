@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from cluster.config import FILE_NAME, FORMAT, Config, MemberConfig, dump, load
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity, load_identity
 from cluster.limits import MIB, Limits, Timings
 from metaraft.protocol.client import MetaClient
@@ -22,7 +23,6 @@ from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
-from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import MemberRetired
 from metaraft.server.peer_histories import ForkDetected

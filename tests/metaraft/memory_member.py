@@ -11,6 +11,7 @@ from functools import partial
 import trio
 
 from cluster.config import Config, MemberConfig
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Reply, Request, Service, serve
 from cluster.volumes import volume_of_folder
@@ -19,7 +20,6 @@ from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, encode
 from metaraft.query.dispatch import run_query
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import LEVEL
 from metaraft.server.member import wall_ms
 from metaraft.server.proposals import ProposalQueue
 from metaraft.server.reads import ReadQueue

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from cluster.feature_level import LEVEL
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
@@ -19,7 +20,7 @@ from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query import dispatch
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import LEVEL, Kind, Reader
+from metaraft.rows.schema import Kind, Reader
 from metaraft.state.machine import Machine, initialize_state_rows
 
 START_MS = 1_700_000_000_000

@@ -9,11 +9,11 @@ from api.cli.options import dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.host.session import run_with_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
+from cluster.feature_level import LEVEL, LEVEL_MIN
 from metaraft.members.operator import CHANGE_TIMEOUT_S, MemberListing, MembershipClient
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.upgrade import version_numbers
-from metaraft.rows.schema import LEVEL, LEVEL_MIN
 from trilith import __version__
 
 _NEXT_LEVEL = 0

@@ -10,9 +10,10 @@ from typing import IO
 
 from api.host.backup.destination import PART_BYTES, Destination, RunManifest
 from cluster.errors import Corrupt, Refused
+from cluster.feature_level import LEVEL
 from metaraft.recovery.salvage.pages import PageParser
 from metaraft.rows.checksums import verify_and_strip_checksum
-from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.rows.schema import SCHEMA
 from metaraft.rows.tree import BRANCH, LEAF
 
 _CACHED_PAGES = 256

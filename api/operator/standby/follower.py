@@ -39,6 +39,7 @@ from api.steward.host_sync.envelope import Recipient
 from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.feature_level import LEVEL
 from cluster.idle import may_drive_spin_down, record_activity, record_drive_use, sleep_until_next_poll
 from cluster.local.standby import StandbyRecord
 from cluster.log import get_logger
@@ -54,7 +55,7 @@ from metaraft.raft.history import Landmark, histories_conflict
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader
 from metaraft.rows.lookups import decode_bucket, read_cluster_state, rows_with_prefix
-from metaraft.rows.schema import LEVEL, Kind, Reader, space_key
+from metaraft.rows.schema import Kind, Reader, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import DiskFailed

@@ -72,13 +72,13 @@ from api.runtime.http.counters import MetricDefinition
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import TrilithError
+from cluster.feature_level import LEVEL_MIN
 from cluster.text import plural
 from cluster.waits import PressureGauge
 from cluster.work_folder import read_folder_problems
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import ErasureCoded, Scheme
-from metaraft.rows.schema import LEVEL_MIN
 
 NODE_SECTIONS = {
     "hosts": hosts.read,

@@ -21,6 +21,7 @@ from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
+from cluster.feature_level import LEVEL_MIN
 from cluster.limits import Limits
 from cluster.local.hints import trilith_executable
 from cluster.planner.model import BucketUsage
@@ -29,7 +30,6 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.rows.schema import LEVEL_MIN
 
 FAILING_S = 10.0
 """The time after which failing background work counts as stuck. It allows several retries, and is longer than a leader

@@ -14,6 +14,7 @@ import trio
 
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
@@ -24,7 +25,7 @@ from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query.dispatch import run_query
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import LEVEL, Kind
+from metaraft.rows.schema import Kind
 from metaraft.state.machine import Machine, initialize_state_rows
 
 ROWS_MAX = 10_000

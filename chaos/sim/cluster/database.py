@@ -14,6 +14,7 @@ from random import Random
 from typing import NamedTuple
 
 from cluster.disk import Disk, write_all
+from cluster.feature_level import LEVEL
 from cluster.limits import Limits
 from metaraft.query import dispatch
 from metaraft.query.dispatch import QueryAnswer
@@ -21,7 +22,7 @@ from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, is_command_batch
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import LEVEL, Kind
+from metaraft.rows.schema import Kind
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.state import machine
 from metaraft.state.machine import Machine

@@ -14,13 +14,13 @@ from chaos.sim.cluster.network import Network, Stream
 from chaos.sim.cluster.snapshots import PIECE_BYTES, Frame, SnapshotTransfer
 from chaos.sim.oracle.invariants import Violation
 from cluster.errors import Corrupt, TrilithError
+from cluster.feature_level import LEVEL
 from cluster.rpc.frames import encode_error
 from metaraft.direct.notices import NoticeEncoder
 from metaraft.protocol.messages import LeaderUpdate, MemberReport, MemberStatus, Method, decode_leader_update, encode
 from metaraft.raft.core import CoreStatus, Ready
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.messages import Message, decode_message, encode_message
-from metaraft.rows.schema import LEVEL
 from metaraft.server.health_reports import HealthReports
 from metaraft.server.member import LOG_COMPACTION_INTERVAL_S, STATUS_EXCHANGE_INTERVAL_S
 from metaraft.server.proposals import not_leader_error

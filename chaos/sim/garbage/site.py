@@ -16,6 +16,7 @@ from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import build_outcome, run_seed
+from cluster.feature_level import LEVEL
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands import AnyCommand
@@ -25,7 +26,6 @@ from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Part, Parts, Replicated
 from metaraft.protocol.results import Failed, GarbageMarked, Result
-from metaraft.rows.schema import LEVEL
 
 BUCKET = "b"
 

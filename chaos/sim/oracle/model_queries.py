@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, chunk_ids_of_parts, refusal_with_code, results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
+from cluster.feature_level import LEVEL
 from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
 from metaraft.protocol.queries import AnyQuery, QueryResult
@@ -14,7 +15,6 @@ from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBuck
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
 from metaraft.protocol.queries.objects import GetObject, ListedObject, ListObjects, ObjectFound, ObjectsFound
 from metaraft.protocol.queries.uploads import ListParts, PartsListed
-from metaraft.rows.schema import LEVEL
 
 
 def answer_matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:

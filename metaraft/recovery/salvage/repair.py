@@ -1,6 +1,7 @@
 """Turns salvaged rows with gaps (key ranges whose rows are lost) into a consistent database, following
 `metaraft.recovery.salvage.rules`. All functions block."""
 
+from cluster.feature_level import LEVEL
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.recovery.salvage.access import repair_access_rows
@@ -23,7 +24,7 @@ from metaraft.recovery.salvage.replay import skip_revisions
 from metaraft.recovery.salvage.rules import LossHandling, row_kinds_with_loss_handling
 from metaraft.recovery.salvage.snapshots import repair_snapshots
 from metaraft.rows.lookups import decode_space, decode_version, read_cluster_state
-from metaraft.rows.schema import LEVEL, STATE_KEY, Kind, Space, disk_key, kind_prefix, space_key
+from metaraft.rows.schema import STATE_KEY, Kind, Space, disk_key, kind_prefix, space_key
 from metaraft.state.counters import Counters
 
 _SPACE_KEY = space_key(DEFAULT_SPACE)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.local.sections import write_member_sections
 from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.members.resize import (
@@ -27,7 +28,6 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.raft.membership import AddLearner, ChangeAddress, Membership, RemoveSlot, SlotAssignment
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.cluster import Members, client_of, cluster_folder, equal_rows, identity, members_of, soon
 from tests.metaraft.members.loaded_members import run_replacement
 from tests.polling import until

@@ -19,6 +19,7 @@ from cluster.config import (
     parse_address,
 )
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Channel, Peer, Request, TransferPool
@@ -28,7 +29,6 @@ from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, Method, MoveLeader, encode
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.cluster import cluster_folder, identity, members_of, soon
 
 UNIX, TCP = UnixAddress("/s"), TcpAddress("127.0.0.1", 1)

@@ -8,7 +8,6 @@ from typing import Any, ClassVar
 import msgspec
 import pytest
 
-from cluster.local.create import FOUNDING_LEVEL
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import BackupRecord
@@ -45,7 +44,6 @@ from metaraft.protocol.model import Checksum, Disk, ErasureCoded, Inline, Part, 
 from metaraft.protocol.replication import ReplicationRoute
 from metaraft.protocol.targets import Target
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
 from tests.metaraft.structs import drawn, structs_in
 
@@ -537,10 +535,6 @@ def test_each_later_field_of_a_struct_of_level_1_is_declared_as_added() -> None:
     for kind in structs_in(AnyCommand):
         if (old := FIELD_NAMES_OF_1.get(kind.__name__)) is not None:
             assert [*old, *getattr(kind, "added", ())] == list(kind.__struct_fields__), kind
-
-
-def test_new_clusters_start_at_the_highest_level() -> None:
-    assert FOUNDING_LEVEL == LEVEL
 
 
 def test_the_fields_of_level_5_that_its_stored_cluster_lacks_decode_as_dc667c00_wrote_them() -> None:

@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.errors import Refused
+from cluster.feature_level import LEVEL
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences
@@ -24,7 +25,6 @@ from metaraft.protocol.queries.chunks import FindOrphans, GetHolders, GetSpace, 
 from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects
 from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.query import dispatch
-from metaraft.rows.schema import LEVEL
 from tests.examples import examples
 from tests.metaraft.metadata import (
     COPIES,

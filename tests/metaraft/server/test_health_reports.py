@@ -3,10 +3,10 @@
 import msgspec
 from msgspec.structs import replace
 
+from cluster.feature_level import LEVEL_MIN
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.rows.schema import LEVEL_MIN
 from metaraft.server import health_reports
 from metaraft.server.health_reports import FIRST_REPORT_TIMEOUT_S, REPORT_AGE_S_MAX, TRANSFER_INTERVAL_S, HealthReports
 

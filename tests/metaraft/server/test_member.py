@@ -12,6 +12,7 @@ import trio
 from cluster.config import Config, parse_address
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
@@ -22,7 +23,7 @@ from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.messages import SERVICE, LeaderUpdate, Method
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBuckets
 from metaraft.protocol.results import BucketDone
-from metaraft.rows.schema import LEVEL, Kind
+from metaraft.rows.schema import Kind
 from metaraft.server.member import Member
 from metaraft.storage import member_folder
 from metaraft.storage.applier import DiskFailed

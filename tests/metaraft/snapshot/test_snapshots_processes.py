@@ -15,6 +15,7 @@ import trio
 
 from cluster.config import Config
 from cluster.exit_codes import RoleExit
+from cluster.feature_level import LEVEL
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.members.operator import connect_to_members
 from metaraft.protocol.client import MetaClient
@@ -22,7 +23,6 @@ from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucketSetting
-from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from cluster.feature_level import LEVEL
 from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.check.features import find_backup_errors
 from metaraft.protocol.command_and_query import Done
@@ -23,7 +24,7 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import ResumeCluster
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import FindOrphans, GetSpace, ListChunks
-from metaraft.rows.schema import LEVEL, REVISION_MAX
+from metaraft.rows.schema import REVISION_MAX
 from metaraft.state import chunks
 from tests.metaraft.metadata import Metadata, acks, disk_id, put_chunks, with_bucket
 

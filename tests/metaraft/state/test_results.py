@@ -5,6 +5,7 @@ from random import Random
 import msgspec
 import pytest
 
+from cluster.feature_level import LEVEL
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import Condition
@@ -12,7 +13,7 @@ from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.results import BucketDone, Failed, ObjectDone
 from metaraft.rows.results import EXPIRED_ROWS_PER_ENTRY
-from metaraft.rows.schema import LEVEL, Kind
+from metaraft.rows.schema import Kind
 from metaraft.state.machine import RESULT_KEPT_MS, Machine, UnknownMeaning
 from tests.metaraft.metadata import (
     COPIES,

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from cluster.feature_level import LEVEL
 from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import AddHolders, ConvertChunks, MarkGarbage, ReleaseChunkReferences
@@ -14,7 +15,6 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.results import Failed
 from metaraft.protocol.standbys import HOLD_MS, STANDBYS_MAX, StandbyReport
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import acks, disk_id, put_chunks, with_bucket
 
 

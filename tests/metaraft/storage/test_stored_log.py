@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from cluster.feature_level import LEVEL
 from metaraft.rows.rewrites import decode_queued
-from metaraft.rows.schema import LEVEL, Kind
+from metaraft.rows.schema import Kind
 from tests.stored import set_hashes, unpack
 from tests.stored.releases import RELEASES
 

@@ -11,13 +11,13 @@ import trio
 
 from api.cli.metadata.level import raise_feature_level_to
 from cluster.errors import OutcomeUnknown, Refused
+from cluster.feature_level import LEVEL
 from cluster.identity import OPERATOR_NAME
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.restored import RESTORED_FILE
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.results import Result
-from metaraft.rows.schema import LEVEL
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership, store_directory
 from tests.metaraft.cluster import cluster_folder, identity, members_of

@@ -28,6 +28,7 @@ from api.steward.lease import StewardLease
 from chunkd import pollers
 from cluster.config import S3Config, TakeoverConfig
 from cluster.errors import Unavailable
+from cluster.feature_level import LEVEL_MIN
 from cluster.identity import Credentials
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits
@@ -53,7 +54,6 @@ from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
 from metaraft.protocol.upgrade import SAFETY_FIXES
-from metaraft.rows.schema import LEVEL_MIN
 from tests.api.core.inventory.site import configuration
 from tests.api.operator.console.signed_in import Browser
 from tests.api.operator.scraping import scrape, value

@@ -17,10 +17,10 @@ from api.protocols.iam.protocol.responses import VERSIONS, Service
 from api.protocols.iam.sts.web_identity import Fetch, fetch
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Request
+from cluster.feature_level import LEVEL
 from cluster.identity import Credentials
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
-from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 from tests.api.protocols.s3.messages import message
 from tests.http_response import HttpResponse

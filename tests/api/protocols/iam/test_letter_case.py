@@ -2,9 +2,9 @@
 
 import pytest
 
+from cluster.feature_level import LEVEL
 from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.commands.steward import RaiseLevel
-from metaraft.rows.schema import LEVEL
 from tests.api.protocols.iam.local_iam import LocalIam
 from tests.api.protocols.iam.sdk import document, trust
 

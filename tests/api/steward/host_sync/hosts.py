@@ -15,6 +15,7 @@ from api.steward.host_sync.registration import read_sync_state
 from api.steward.host_sync.sharing import own_decryption_key, share_items
 from chunkd.server import ChunkServer
 from cluster.config import FILE_NAME, ApiConfig, dump, load
+from cluster.feature_level import LEVEL
 from cluster.host_files import ROOT_KEY
 from cluster.identity import (
     Credentials,
@@ -25,7 +26,6 @@ from cluster.identity import (
     read_credentials,
     write_credentials,
 )
-from cluster.local.create import FOUNDING_LEVEL
 from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -75,7 +75,7 @@ async def three_hosts(root, *, has_disk=True):
     made, ports = make_config(root), free_loopback_ports(2)
     made = replace(
         made,
-        founding_level=FOUNDING_LEVEL,
+        founding_level=LEVEL,
         member=(replace(made.member[0], listen=f"tcp:127.0.0.1:{ports[0]}"),),
         chunkd=(replace(made.chunkd[0], listen=f"tcp:127.0.0.1:{ports[1]}"),),
         api=tuple(ApiConfig(name=name) for name in NODES[2:]),

@@ -1,10 +1,10 @@
 """An account with users, groups, roles and policies, for tests."""
 
+from cluster.feature_level import LEVEL
 from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
-from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
 
 ACCOUNT = "id-ann"
