@@ -141,7 +141,7 @@ def describe_not_ready_reasons(found: NotReadyReasons) -> str:
 def _describe_lost_quorum(facts: StatusJson) -> str:
     down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
     text = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
-    for one in facts.get("findings", ()):
+    for one in facts["findings"]:
         if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
             text += f"\n  {one['text']}: `{one['command']}`"
         elif one["subject"] == "members" and _FORK_MARKER in one["text"]:
@@ -183,7 +183,7 @@ def _is_waiting_for_hosts_to_join(facts: StatusJson) -> bool:
     This is detected by an entry about hosts in the cluster status that is temporary (`passing`) and has no `cause`. The
     only other temporary entry about hosts is for a host that is down, and it has a `cause`.
     """
-    findings = facts.get("findings", ())
+    findings = facts["findings"]
     return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)
 
 

@@ -25,7 +25,17 @@ def facts(*down, leader="meta-1", ready=True, blocked="", disk="ok"):
         "ready": ready,
         "state": "unavailable" if blocked or not leader else "ok",
         "reasons": [blocked],
+        "findings": [],
     }
+
+
+@pytest.mark.parametrize("is_progress", [True, False])
+def test_a_start_waits_for_the_upgrade_of_its_store_unless_that_needs_an_operator(is_progress):
+    finding = {"subject": "level", "severity": "unavailable", "text": "upgrade", "progress": is_progress}
+    status = facts(ready=False, blocked="upgrade") | {"findings": [finding]}
+    assert startup_wait_reason(status, ALL, {}) == ("upgrade" if is_progress else None)
+    found = find_not_ready_reasons(status, ALL, {})
+    assert (found.serves, found.cluster, exit_code(found)) == (False, "upgrade", 5)
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.probe
 
 NEWER = [
     "-c",
-    "import sys, metaraft.rows.schema as s; s.LEVEL += 1; from metaraft.__main__ import main; sys.exit(main())",
+    "import sys, cluster.feature_level as s; s.LEVEL += 1; from metaraft.__main__ import main; sys.exit(main())",
 ]
 """The next version of the program: it knows one more level."""
 

@@ -12,6 +12,7 @@ import trio.testing
 
 from cluster.config import Config, MemberConfig, parse_address
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.feature_level import LEVEL
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.rpc.server import Reply, Request, Service, serve
@@ -125,6 +126,7 @@ async def facing(*members: Scripted, down: tuple[int, ...] = (), **timings: floa
     with short_folder() as folder:
         config = Config(
             format=1,
+            founding_level=LEVEL,
             cluster_id=random_bytes(16).hex(),
             member=tuple(
                 MemberConfig(

@@ -21,7 +21,7 @@ from metaraft.protocol.commands.disks import (
     ReplaceDisk,
 )
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.commands.steward import RaiseLevel, RecordUnderReplicated, ReportRepair
+from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.chunks import ChunksFound, GetHolders, GetSpace, HoldersFound, ListChunks, SpaceFound
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
@@ -267,10 +267,8 @@ def test_a_replaced_disk_keeps_the_seat_of_the_first_one() -> None:
     assert seats() == {1: b""}
 
 
-def test_from_level_3_on_disks_that_the_reader_knows_are_left_out() -> None:
-    metadata = with_bucket(Metadata(level=2), disks=2)
-    assert metadata.ask(GetSpace(known_disks=0)) == SpaceFound(space(metadata), disks_version=0)
-    metadata.do(RaiseLevel(3))
+def test_disks_that_the_reader_knows_are_left_out() -> None:
+    metadata = with_bucket(disks=2)
     for change in (ChangeDisk(disk_id(1), weight=7), RecordDiskDown(disk_id(2), 5), RemoveDisk(disk_id(1))):
         known = metadata.ask(GetSpace(known_disks=0))
         assert known.space == space(metadata)

@@ -60,7 +60,7 @@ def commands_in(source):
 def test_each_command_in_a_subject_exists():
     files = [file for file in Path(report.__file__).parent.glob("*.py") if file.stem != "handler"]
     commands = {command for file in files for command in commands_in(file.read_text())}
-    assert {"trilith disk replace 1 --dir data", "trilith level --raise --dir data", "trilith down"} <= commands
+    assert {"trilith disk replace 1 --dir data", "trilith level --raise 1 --dir data", "trilith down"} <= commands
     for command in commands:
         parse_command(command.replace("class set 1", "class set GLACIER"))
 

@@ -60,7 +60,7 @@ async def test_a_link_gives_nothing_outside_its_object_or_folder(like_minio, cap
         for target in ("/box/", "/box", "/box/a", "/other/a/1", "/box//secret", "/"):
             assert (await box.visit(f"{target}?{query}")).status == 403, target
         assert (await box.visit(f"/box/a/?{query_of(one)}")).status == 403
-        assert (await box.visit(f"/box/a/1?{query[:-2]}AA")).status == 403
+        assert (await box.visit(f"/box/a/1?{query[:-1]}{'B' if query.endswith('A') else 'A'}")).status == 403
         for method in ("PUT", "DELETE", "POST"):
             assert (await box.visit(f"/box/a/1?{query}", method)).status == 403
         for more in ("acl", "tagging", "versionId=1", "response-content-type=text/html"):
