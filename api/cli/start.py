@@ -4,7 +4,7 @@ import sys
 from typing import NoReturn
 
 from cluster.exit_codes import CommandExit
-from cluster.imports import lazy_imports
+from cluster.imports import import_server_core, lazy_imports
 from cluster.installed import install_import_version_guard
 lazy from api.cli.main import main
 
@@ -17,6 +17,7 @@ def run_command() -> None:
     # The mode must be set before click is imported, so the command line is not parsed yet. If another argument has the
     # name of such a command, as a bucket may, the command only starts more slowly.
     if SERVING_COMMANDS.intersection(sys.argv[1:]):
+        import_server_core()
         main()
     else:
         install_import_version_guard(_exit_after_installation)

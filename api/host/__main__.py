@@ -6,10 +6,11 @@ Another process, such as `trilith up --detach`, starts this module.
 import os
 import sys
 
-from api.client.terminal import exit_on_error
-from api.host.run import run_host
-from api.host.spec import APPLY_VARIABLE, HostSpec
+from cluster.imports import import_server_core
 from cluster.linux import report_blocked_syscalls_as_enosys
+lazy from api.client.terminal import exit_on_error
+lazy from api.host.run import run_host
+lazy from api.host.spec import APPLY_VARIABLE, HostSpec
 
 
 def portable_up_command(spec: HostSpec) -> list[str]:
@@ -32,6 +33,7 @@ def portable_up_command(spec: HostSpec) -> list[str]:
 
 
 if __name__ == "__main__":
+    import_server_core()
     report_blocked_syscalls_as_enosys()
     with exit_on_error():
         given = HostSpec.decode(sys.argv[1])

@@ -115,3 +115,11 @@ def test_a_command_exits_instead_of_mixing_two_installed_versions(tmp_path) -> N
 def test_the_modules_for_users_do_not_change_how_a_program_imports() -> None:
     done = python("import sys, trilith, pytest_trilith; print(sys.get_lazy_imports(), sys.get_lazy_imports_filter())")
     assert done.stdout == "normal None\n"
+
+
+@pytest.mark.slow
+def test_a_server_skips_the_unused_parts_of_trio_and_msgspec() -> None:
+    unused = {"idna", "msgspec._json_schema", "trio._dtls", "trio._file_io", "trio._path"}
+    show = f"lambda: print('loaded:', *{unused | {'trio'}} & sys.modules.keys())"
+    done = python(f"import atexit, sys, trilith; atexit.register({show}); trilith.main()", "server", "--help")
+    assert done.stdout.splitlines()[-1] == "loaded: trio"

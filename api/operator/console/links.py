@@ -11,7 +11,6 @@ import msgspec
 
 from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
-from api.client.presigned import presigned_link
 from api.operator.console.relay import RELAY_PATH, SIGNED_HOST
 from api.operator.console.signing import SessionKey
 from api.protocols.rest.bodies import json_response, read_json
@@ -20,6 +19,7 @@ from api.runtime.http.messages import Request, Response
 from api.runtime.http.ports import PortName
 from cluster.errors import Refused
 from cluster.limits import KIB
+lazy from api.client.presigned import presigned_link
 
 _HOST = re.compile(r"(?P<name>[A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?")
 _TYPE = re.compile(r"[a-z]+/[A-Za-z0-9.+-]+(; ?charset=[A-Za-z0-9-]+)?")

@@ -13,7 +13,6 @@ from api.core.data.nodes import Nodes
 from api.operator.admin.action import Admin
 from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.disks.listing import list_disks
-from api.operator.admin.requested_checks import latest_check, run_check
 from api.operator.admin.requested_work import BACKUP, CHECK, RESTORE, BackgroundProcess
 from api.operator.admin.schema import (
     BackupDestination,
@@ -46,6 +45,7 @@ from api.runtime.workers.tasks import CancelDriveChange, run_task_in_subprocess
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
 lazy from api.operator.admin.disks.requests import execute_disk_request
+lazy from api.operator.admin.requested_checks import latest_check, run_check
 lazy from api.operator.maintenance.backups import (
     change_schedule,
     latest_backup,

@@ -21,13 +21,13 @@ from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.ldap.directory import SERVER_TIMEOUT_S, Directory, DirectoryEntry, directory_unavailable_error
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, issue_temporary_credentials
-from api.protocols.iam.sts.without_role import max_session_duration_s, session_policies_without_role
 from api.runtime.http.messages import RequestLogFields
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.ldap import normalize_dn
 from cluster.log import get_logger
 from metaraft.protocol.client import AccessMetadata
+lazy from api.protocols.iam.sts.without_role import max_session_duration_s, session_policies_without_role
 
 ACTION = "AssumeRoleWithLDAPIdentity"
 
