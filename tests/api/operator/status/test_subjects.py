@@ -210,8 +210,7 @@ async def a_worker_of_the_steward_always_fails(_patch):
 
 @breaks("slices", "no steward works on 64 of 64 partitions", "process restart steward-1")
 async def the_only_steward_takes_no_slices(patch):
-    hold = StewardLease.hold
-    patch.setattr(StewardLease, "hold", lambda lease, work, _share_workers: hold(lease, work))
+    patch.setattr(StewardLease, "hold", lambda *_: trio.sleep_forever())
     async with watched(stewards=1) as w:
         await w.cluster.start("steward-1")
         yield w
