@@ -311,7 +311,6 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     clock: ClockConfig = ClockConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
-    # Omitted from `cluster.toml` when unset, because earlier releases refuse the key `takeover`.
     takeover: TakeoverConfig | msgspec.UnsetType = msgspec.UNSET
     base: str = ""
     """The folder that contains `cluster.toml`. Set by `load`, and never written to the file."""
@@ -704,7 +703,7 @@ def dump_raw_config(values: dict[str, Any]) -> str:
     for name, value in values.items():
         if sections := toml_tables_of(value):
             tables += [dump_toml_section(name, one, is_repeated=one is not value) for one in sections if one]
-        # Omit the keys `coded` and `compress` while they are empty or off, because earlier releases refuse them.
+        # The keys `coded` and `compress` are left out while they are empty or off.
         elif value not in ((), []) and (value or name not in ("coded", "compress")):
             lines.append(f"{name} = {toml_value(value)}")
     return "\n".join([*lines, "", *tables])

@@ -119,7 +119,7 @@ def encode_host_config_backup(config: Config) -> bytes:
         proxy=re.sub("://.*@", "://", config.outbound.proxy), bind_password=config.ldap.bind_password and "[hidden]"
     )
     values = msgspec.to_builtins(blank.apply_to_config(config))
-    del values["alerts"]  # earlier releases refuse this section even if it is empty
+    del values["alerts"]  # `Secrets` has this section
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
         _with_checksum(

@@ -118,7 +118,7 @@ class JoinGrant(msgspec.Struct, frozen=True, tag="grant"):
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
     certificates (PEM). `members` lists the members that move to the host, and `new_member` is a member that is added
     there. `removed` lists the chunk daemons that the host replaces. `tls_files` has additional files of the folder
-    `tls`. `first_layout` is the content of `FIRST_LAYOUT_FILE`; release 0.3 and earlier do not send it.
+    `tls`. `first_layout` is the content of `FIRST_LAYOUT_FILE`.
     """
 
     config: str
