@@ -27,6 +27,7 @@ from chaos.crash.file_model import CrashOutcome, FileSystemModel
 from chaos.crash.trace import Acknowledgement, SystemCall
 from chaos.crash.workload import operation_number_from_key
 from cluster.config import FILE_NAME, FORMAT, Config, MemberConfig, dump, load
+from cluster.feature_level import LEVEL
 from cluster.limits import KIB, MIB, Limits
 from metaraft.journal.records import HEADER_BYTES, RecordKind, SegmentHeader, decode_header
 from metaraft.protocol.envelope import Batch, Envelope
@@ -105,7 +106,9 @@ class StraceRecording:
         member = MemberConfig(
             name=_MEMBER, slot=1, incarnation=secrets.token_hex(16), listen="unix:s/1", directory=_MEMBER
         )
-        created = Config(format=FORMAT, cluster_id=secrets.token_hex(16), member=(member,), limits=LIMITS)
+        created = Config(
+            format=FORMAT, cluster_id=secrets.token_hex(16), member=(member,), limits=LIMITS, founding_level=LEVEL
+        )
         self.config_file.write_text(dump(created))
         self.config = load(self.config_file)
         create_member_files(self.config, self.config.member[0])
