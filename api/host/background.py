@@ -244,7 +244,10 @@ def _wait_for_pid_file(folder: Path) -> Path:
         has_running_supervisor(live := work_folder_if_running(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None
     ):
         if time.monotonic() > deadline:
-            cause = "it runs in another container or on another host, or it is still starting and waiting for a drive"
+            cause = (
+                "it runs in another container or on another host, or it is still starting and waiting for a drive. "
+                f"If it is Trilith 0.2.0 or earlier, send SIGTERM to the process in {live / RUN_NAME / PID_FILE}"
+            )
             raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
         time.sleep(0.05)
     return live / RUN_NAME / PID_FILE

@@ -93,7 +93,7 @@ def find_not_ready_reasons(
     if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
         return NotReadyReasons(facts["leader"] is not None, nodes, other_cluster_advice(foreign[0]), False)
     if upgrade := _upgrade_finding(facts):
-        return NotReadyReasons(False, nodes, upgrade["text"], bool(others))
+        return NotReadyReasons(False, nodes, upgrade["text"])
     if facts["leader"] is None:
         cluster = _describe_lost_quorum(facts)
     elif facts["state"] == "unavailable":

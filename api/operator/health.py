@@ -148,7 +148,7 @@ class HealthChecker:
         if check == "status":
             return await self.host.why_cluster_is_not_ok()
         if check == "ready" and not self._process.bucket_made.is_set():
-            return "this process has not reached a quorum of members since it started"
+            return "this process has not been able to use the metadata since it started"
         found = await self._read_disks_cached()
         if isinstance(found, str):
             return found
@@ -173,7 +173,9 @@ class HealthChecker:
                 try:
                     self._found = await self._nodes.space.read(since=now, deadline=now + PROBE_S)
                 except TrilithError as error:
-                    self._found = f"no quorum of members ({error.code})"
+                    is_old = error.code in ("Upgrading", "UpgradeBlocked")
+                    cause = "the metadata is not upgraded yet" if is_old else "no quorum of members"
+                    self._found = f"{cause} ({error.code})"
                 self._read_at, self._refusal = trio.current_time(), None
             return self._found
 

@@ -243,7 +243,9 @@ class FrameFuzzer:
     def _encode_handshake(self, random: Random, case: FrameCase) -> bytes:
         service = "metaraft" if isinstance(case.node, MemberConfig) else "chunkd"
         mode: Any = "transfer" if case.is_transfer else "mux"
-        hello = encode(Hello(self._config.cluster_id, service, mode, case.sender_name, case.node.name))
+        hello = encode(
+            Hello(self._config.cluster_id, service, mode, case.sender_name, case.node.name, trace_contexts=True)
+        )
         if random.random() < _HELLO_DAMAGE_SHARE:
             return mutate_bytes(random, frames.encode(Kind.HELLO, body=mutate_bytes(random, hello, _TOKENS)), _TOKENS)
         return frames.encode(Kind.HELLO, body=hello)

@@ -40,8 +40,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """The body of a HELLO frame, in both directions.
 
     `expects` is the name that the peer should have. `trace_contexts` is always set, because a node of release 0.5.0
-    sends the messages of `cluster.rpc.trace_context` only then. `registry` is the revision of the node's key registry,
-    or None if it exchanges none.
+    sends the messages of `cluster.rpc.trace_context` only then. The releases without encryption lack that field.
+    `registry` is the revision of the node's key registry, or None if it exchanges none.
     """
 
     cluster_id: str
@@ -52,7 +52,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     protocol_min: int = PROTOCOL_VERSION
     protocol_max: int = PROTOCOL_VERSION
     role: str = ""
-    trace_contexts: bool = False
+    trace_contexts: bool | None = None
     registry: int | None = None
 
 
@@ -118,7 +118,9 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
     and Unavailable (NotConnected) if the connection fails.
     """
     check = _KeyCheck(connection, me)
-    mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role, registry=check.revision)
+    mine = Hello(
+        me.cluster_id, service, mode, me.name, peer, role=me.role, trace_contexts=True, registry=check.revision
+    )
     try:
         await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
         frame = await receive_frame(connection, HELLO_BYTES_MAX)

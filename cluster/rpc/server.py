@@ -75,6 +75,7 @@ class Peer:
     name: str
     address: Address
     role: str = ""
+    predates_encryption: bool = False
 
 
 class Request:
@@ -245,7 +246,7 @@ class _Server:
                 hello = await server_handshake(connection, self.service.name, self.me)
             if scope.cancelled_caught or connection is None or hello is None:
                 return
-            peer = Peer(hello.name, self.listener.address, hello.role)
+            peer = Peer(hello.name, self.listener.address, hello.role, hello.trace_contexts is None)
             if hello.mode == "mux":
                 await _Session(self, connection, peer).run()
             else:

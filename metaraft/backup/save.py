@@ -108,7 +108,7 @@ def save_backup(
     if file.exists() and not replace:
         raise Refused("FileExists", f"{file} already exists; use --force to replace it")
     partial = file.with_name(file.name + PARTIAL_SUFFIX)
-    client = MetaClient(config, me, at_any_level=True)
+    client = MetaClient(config, me, for_backup=True)
     destination = os.fsencode((export[0] if export else file).absolute())[-DESTINATION_BYTES_MAX:].decode(
         errors="ignore"
     )

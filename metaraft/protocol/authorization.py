@@ -9,6 +9,8 @@ Rules:
   socket `OPERATOR_NAME` may call them too; no certificate has that name. Chunk daemons and APIs are refused.
 * Commands and queries are for APIs, stewards and operators. Chunk daemons are refused, so the stolen keys of a chunk
   daemon expose its chunks but not the metadata.
+* A host that was down while the store upgraded itself may return with a release that lacks encryption. Its processes
+  are refused too, because they would serve encrypted chunks as content, and store plaintext in encrypted buckets.
 """
 
 from cluster.config import MEMBER, STEWARD, Config, UnixAddress
@@ -48,8 +50,11 @@ class PeerAuthorizer:
             return True
         return self.member_slot(peer) is not None or peer.role == STEWARD
 
-    def refuse_chunk_daemons(self, request: Request) -> None:
-        """Check that the sender is not a chunk daemon. Raises Refused (NotAClient) otherwise."""
+    def require_client(self, request: Request) -> None:
+        """Check that the sender may use the metadata. Raises Refused (NotAClient) otherwise."""
+        if request.peer.predates_encryption:
+            message = f"{request.peer.name} runs Trilith 0.1.0, which would misread this cluster; upgrade its host"
+            raise Refused("NotAClient", message)
         if request.peer in self._chunk_daemons:
             raise Refused("NotAClient", f"{request.peer.name} is a chunk daemon, and may not use the metadata")
 

@@ -29,6 +29,7 @@ from metaraft.protocol.addresses import (
 )
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.envelope import AuthorizedObjects
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
@@ -47,7 +48,7 @@ from metaraft.protocol.retry import (
     leader_followed_by_majority,
 )
 from metaraft.protocol.shared_reads import RoundRobinReads
-from metaraft.protocol.upgrade import upgrading_error
+from metaraft.protocol.upgrade import is_read_only, upgrading_error
 from metaraft.raft.membership import Membership
 
 MEMBERSHIP_POLL_S = 1.0
@@ -155,7 +156,8 @@ class MetaClient:
     may call it.
 
     Commands and queries wait until the store has raised itself to `LEVEL_MIN`, and raise Unavailable (Upgrading,
-    UpgradeBlocked) if it has not by their deadline. Only the raise itself and backups work `at_any_level`.
+    UpgradeBlocked) if it has not by their deadline. A store on read-only drives cannot be raised, so a client
+    `for_backup` uses it at its old level.
     """
 
     def __init__(
@@ -165,9 +167,10 @@ class MetaClient:
         *,
         random: Random | None = None,
         direct: DirectReads | None = None,
-        at_any_level: bool = False,
+        for_backup: bool = False,
     ) -> None:
-        self._awaits_upgrade = config.founding_level < LEVEL_MIN and not at_any_level
+        self._awaits_upgrade = config.founding_level < LEVEL_MIN
+        self._is_for_backup = for_backup
         self._initial_config = config
         self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
@@ -355,7 +358,7 @@ class MetaClient:
         ...) if the command was not applied, and OutcomeUnknown if it may have been applied. If the call is cancelled,
         the command may also have been applied.
         """
-        if self._awaits_upgrade:
+        if self._awaits_upgrade and not isinstance(command, RaiseLevel):
             await self.wait_for_upgrade(deadline=deadline)
         key = key or os.urandom(16)
         call = CommitCall(
@@ -431,7 +434,8 @@ class MetaClient:
         while self._awaits_upgrade:
             await self.read_index(deadline=deadline)
             # Only the leader is asked, because a member that hangs would delay each command on an upgraded store.
-            if any(one.level >= LEVEL_MIN for one in await self._fetch_statuses([self.leader or 0])):
+            leaders = await self._fetch_statuses([self.leader or 0])
+            if any(one.level >= LEVEL_MIN or (self._is_for_backup and is_read_only(one)) for one in leaders):
                 self._awaits_upgrade = False
                 return
             error = upgrading_error(await self.status())

@@ -26,7 +26,7 @@ def choose_raising_slot(members: Sequence[MemberStatus]) -> int | None:
 
     Two members may raise it at once without harm. The choice only avoids a second backup.
     """
-    return min((one.slot for one in members if one.version == __version__ and not _is_read_only(one)), default=None)
+    return min((one.slot for one in members if one.version == __version__ and not is_read_only(one)), default=None)
 
 
 def unmet_precondition(members: Sequence[MemberStatus]) -> str:
@@ -38,7 +38,7 @@ def unmet_precondition(members: Sequence[MemberStatus]) -> str:
     for one in members:
         if one.version and version_numbers(one.version) < version_numbers(LEVEL_MIN_VERSION):
             return f"{one.name} still runs Trilith {one.version}; stop its host, and upgrade it"
-        if one.role == "leader" and _is_read_only(one):
+        if one.role == "leader" and is_read_only(one):
             return (
                 f"{one.shortage}. To copy the data to another drive instead, run `trilith backup add FOLDER --full`, "
                 "and then `trilith backup restore FOLDER NEW_FOLDER`"
@@ -58,5 +58,6 @@ def upgrading_error(members: Sequence[MemberStatus]) -> Unavailable:
     return Unavailable("Upgrading", f"the metadata is being backed up, and upgraded {levels}", retry_after_s=1.0)
 
 
-def _is_read_only(member: MemberStatus) -> bool:
+def is_read_only(member: MemberStatus) -> bool:
+    """Return whether the member's drive rejects writes."""
     return member.log_end is not None and member.log_end.is_read_only

@@ -106,7 +106,7 @@ class DirectReads:
 
         Raises Refused if the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         reply.ok(self._encode_raft_state(ready_loop, request.decode_body(_decode_index)))
 
     def answer_queries_with_raft_state(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
@@ -116,7 +116,7 @@ class DirectReads:
         The caller resends unanswered queries as a READ, which also handles uncached pages and errors. Raises Refused if
         the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         queries = request.decode_body(_decode_queries)
         notice = self._encode_raft_state(ready_loop, ready_loop.applier.readable)
         answers: list[Answer] = []
@@ -136,7 +136,7 @@ class DirectReads:
 
         See `metaraft.protocol.shared_reads`. Raises the same errors as `answer_queries_with_raft_state`.
         """
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         index, query = request.decode_body(_decode_read_at)
         with suppress(TrilithError, OSError):
             if self._had_leader and self._store.readable >= index:
@@ -151,7 +151,7 @@ class DirectReads:
         `request_commit_index` requests the commit index from the leader. Raises Unavailable (NotDirect) if the member
         does not catch up in time, and the same errors as `answer_queries_with_raft_state`.
         """
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         index, query = request.decode_body(_decode_read_at)
         if ready_loop.status.commit < index:
             request_commit_index()
@@ -173,7 +173,7 @@ class DirectReads:
 
         Raises Refused if the caller is a chunk daemon (NotAClient) or direct reads are not possible here (NotDirect).
         """
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         async with self._offering:
             self._readers.append(stream)
         try:

@@ -289,7 +289,7 @@ class Member:
                     ),
                     Method.SCRUB_MIRROR: self._scrub_metadata_mirror,
                     Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
-                    Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
+                    Method.LOGS: partial(serve_logs, config, self._callers.require_client),
                     Method.SNAPSHOT_OFFER: snapshots.handle_snapshot_offer,
                     Method.SNAPSHOT_READ: snapshots.handle_snapshot_read,
                     Method.SNAPSHOT_DONE: snapshots.handle_snapshot_done,
@@ -644,7 +644,7 @@ class Member:
     def _handle_commit(self, request: Request, reply: Reply) -> None:
         admission = self._admission if self._admission and self._admission.peer is request.peer else None
         if admission is None:
-            self._callers.refuse_chunk_daemons(request)
+            self._callers.require_client(request)
         is_cold = self.store.pages.has_recent_faults if admission is None else admission.is_cold
         if (
             is_cold
@@ -720,7 +720,7 @@ class Member:
         self._enqueue_read(None, request, reply)
 
     def _enqueue_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         ready_loop = self.ready_loop
         check_query_size(query)
         if not ready_loop.is_leader:

@@ -153,7 +153,7 @@ class ReadOnlyMember:
             SERVICE,
             handlers={
                 Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
-                Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
+                Method.LOGS: partial(serve_logs, config, self._callers.require_client),
             },
             inline={
                 Method.STATUS: lambda _request, reply: reply.ok(encode(self._build_status())),
@@ -232,7 +232,7 @@ class ReadOnlyMember:
     # ---- requests
 
     def _handle_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         check_query_size(query)
         if not self._is_acting_leader:
             reply.error(not_leader_error(self._leader))
@@ -240,7 +240,7 @@ class ReadOnlyMember:
             self._wake.wake()
 
     def _refuse_command(self, request: Request, reply: Reply) -> None:
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         reply.error(self.refusal if self._is_acting_leader else not_leader_error(self._leader))
 
     def _handle_membership_request(self, _request: Request, reply: Reply) -> None:

@@ -30,5 +30,5 @@ async def send_host_keys(config: Config, callers: PeerAuthorizer, request: Reque
 
     Raises Refused if the caller is a chunk daemon (NotAClient) or the configuration is invalid (BadConfig).
     """
-    callers.refuse_chunk_daemons(request)
+    callers.require_client(request)
     return await report_host_keys(config)

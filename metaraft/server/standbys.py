@@ -72,7 +72,7 @@ class StandbyServer:
         return max(needed, self._journal.compaction_index_keeping_bytes(bytes_max))
 
     async def handle_contacts(self, request: Request) -> bytes:
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         with translate_disk_errors():
             names = {one.digest: one.name for one in await self._store.read(all_standbys)}
         self._reports, now = {key: one for key, one in self._reports.items() if key in names}, trio.current_time()
@@ -81,7 +81,7 @@ class StandbyServer:
 
     async def handle_relayed_call(self, request: Request) -> bytes:
         """Handle STANDBY. Raises Unavailable (NotThereYet) if this member's database lacks the credential."""
-        self._callers.refuse_chunk_daemons(request)
+        self._callers.require_client(request)
         call = request.decode_body(msgspec.msgpack.Decoder(RelayedCall).decode)
         with translate_disk_errors():
             standbys = await self._store.read(all_standbys)

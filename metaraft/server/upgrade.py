@@ -48,7 +48,7 @@ class LevelUpgrade:
 
     def __init__(self, config: Config, node: MemberConfig, me: NodeIdentity, member: Member) -> None:
         self._config, self._node, self._me, self._member = config, node, me, member
-        self._client = MetaClient(config, me, at_any_level=True)
+        self._client = MetaClient(config, me)
         self._backup = config.path(node.directory) / BACKUP_FILE
         self._needs_backup = True
         member.upgrade_blocker = self._find_missing_key()
@@ -104,14 +104,14 @@ class LevelUpgrade:
 
     def _find_missing_key(self) -> str:
         """Return the reason if this host runs a steward without the cluster key, which the first releases allowed."""
-        config = self._config
+        file = self._config.path(self._config.identity.cluster_key)
         try:
-            if local_nodes_only(config).steward:
-                read_cluster_keys(config.path(config.identity.cluster_key))
-        except TrilithError as error:
+            if local_nodes_only(self._config).steward:
+                read_cluster_keys(file)
+        except TrilithError:  # its message advises a new key, which would differ from that of the other hosts
             return (
-                f"the steward on the host of {self._node.name} needs the cluster key; copy that file from a host "
-                f"with an API process ({error.message})"
+                f"the steward on the host of {self._node.name} needs the cluster key, but cannot read {file}; "
+                "copy that file from a host with an API process"
             )
         return ""
 

@@ -1,6 +1,7 @@
 """An old store raises its own feature level, also after kills and with a host down, or says why it cannot."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
@@ -131,8 +133,8 @@ def hosts(site):
 
 
 def start(*hosts):
-    for running in [host.begin("up", host.folder, "--detach") for host in hosts]:
-        running.finish()
+    """Return the exit codes, which depend on whether a quorum has formed by then."""
+    return [running.process.wait(240) for running in [host.begin("up", host.folder, "--detach") for host in hosts]]
 
 
 def assert_upgraded(site, *hosts):
@@ -175,11 +177,14 @@ def test_other_members_finish_the_raise_of_a_member_that_is_killed(site, hosts, 
 
 def assert_blocked(host, reason):
     """The status, a request and a command all give the reason, and no step was taken."""
-    status = wait(host.status, lambda found: any(reason in one for one in found["reasons"]))
+    status = wait(host.status, lambda found: reason in found["reasons"][0])
+    assert not [one for one in status["reasons"] if "a write needs" in one or "no quorum" in one]
     assert (status["state"], status["level"], status["ready"]) == ("unavailable", 2, False)
     response = host.http.s3("GET", "/default/small")
     assert (response.status, reason in response.body.decode()) == (503, True)
     assert reason in host.run("disk", "set", "chunk-1", "--weight=50", code=CommandExit.UNAVAILABLE)
+    assert reason in host.run("backup", "add", host.site.mode.root / "file", code=CommandExit.UNAVAILABLE)
+    assert reason in host.up(code=CommandExit.UNAVAILABLE)
     assert backups_before_upgrade(host.site.mode.root) == []
 
 
@@ -193,6 +198,23 @@ def test_a_member_of_an_older_release_blocks_the_first_step_until_its_host_stops
     assert_blocked(new[0], "meta-1 still runs Trilith 0.4.0; stop its host")
     old.down()
     assert_upgraded(site, *new)
+
+
+@NEEDED
+def test_a_host_that_returns_with_a_release_without_encryption_serves_nothing(site, hosts):
+    *new, old = hosts
+    start(*new)
+    assert_upgraded(site, *new)
+    use_long_timeouts(old.folder)
+    source = copy_program(RELEASES[1].commit, site.mode.root / "release")
+    own = f"--config={old.folder / FILE_NAME}", "--node=api-3"
+    api = old.popen([sys.executable, "-P", "-m", "api", *own], env=os.environ | {"PYTHONPATH": str(source)})
+    site.callback(api.wait)
+    site.callback(api.kill)
+    http = Http(ConnectionSettings("http://127.0.0.1:9000", *old.root_key()), old)
+    response = wait(lambda: http("GET", "/objects/long"), lambda found: found.status != 503, retried=(OSError,))
+    assert b"api-3 runs Trilith 0.1.0" in response.body
+    assert http("PUT", "/objects/new", b"new").status >= 400
 
 
 @NEEDED

@@ -94,7 +94,7 @@ def strangers(folder: Path, config: Config) -> dict[str, NodeIdentity]:
 
 def request(node: Node, method: int, config: Config) -> bytes:
     """What a peer sends to call a method: the handshake and an empty request."""
-    hello = Hello(config.cluster_id, node.service, "mux", "api-1", node.name)
+    hello = Hello(config.cluster_id, node.service, "mux", "api-1", node.name, trace_contexts=True)
     return encode(Kind.HELLO, body=msgspec.msgpack.encode(hello)) + encode(Kind.REQUEST, method, 1, remaining_ms=10_000)
 
 

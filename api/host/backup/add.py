@@ -116,8 +116,7 @@ def add_backup_run(
     if pack_concurrency() == 1:
         minimize_memory_use()
     name = canonical_destination(destination_text)
-    # A backup is the way to copy the data out of a store that cannot be upgraded, because its drive is read-only.
-    with connect(config, at_any_level=True) as cluster:
+    with connect(config, for_backup=True) as cluster:
         if not scheduled:
             (progress or ProgressMeter(None)).start("waiting for another backup run to finish", None)
             cluster.call(wait_for_other_backup, cluster.admin.meta, name)

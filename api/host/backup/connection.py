@@ -57,9 +57,9 @@ class BlockingClusterConnection:
 
 
 @contextmanager
-def connect(config: Config, *, at_any_level: bool = False) -> Iterator[BlockingClusterConnection]:
+def connect(config: Config, *, for_backup: bool = False) -> Iterator[BlockingClusterConnection]:
     """Connect to the cluster with the operator's identity. Raises Refused (BadKeys) if the keys cannot be loaded."""
-    with enter_in_background_loop(connect_to_cluster(config, at_any_level=at_any_level)) as ((meta, nodes), token):
+    with enter_in_background_loop(connect_to_cluster(config, for_backup=for_backup)) as ((meta, nodes), token):
         yield BlockingClusterConnection(Admin(config, meta, nodes), meta, token)
 
 

@@ -23,13 +23,13 @@ from metaraft.protocol.model import SpaceInfo
 
 
 @asynccontextmanager
-async def connect_to_cluster(config: Config, *, at_any_level: bool = False) -> AsyncIterator[tuple[MetaClient, Nodes]]:
+async def connect_to_cluster(config: Config, *, for_backup: bool = False) -> AsyncIterator[tuple[MetaClient, Nodes]]:
     """Connect to the members and the chunk daemons, and wait until every daemon has responded or timed out.
 
-    `at_any_level` is as for `MetaClient`. Raises Refused (BadKeys) if the host's keys cannot be loaded.
+    `for_backup` is as for `MetaClient`. Raises Refused (BadKeys) if the host's keys cannot be loaded.
     """
     me = operator_identity(config)
-    meta = MetaClient(config, me, at_any_level=at_any_level)
+    meta = MetaClient(config, me, for_backup=for_backup)
     # The cache of chunk hash lists has size 0, because an administrative command reads each chunk only once.
     nodes = Nodes.from_config(config, me, meta, HashListCache(0))
     async with trio.open_nursery() as nursery:

@@ -44,7 +44,8 @@ def merge_findings_by_root_cause(survey: StatusInputs, noted: Sequence[Classifie
             others.append(one.finding)
     is_blocked = any(one.finding.severity == "unavailable" for one in noted)
     folded = [_merge_into_cause(survey, *pair, is_blocked=is_blocked) for pair in zip(causes, effects, strict=True)]
-    return [*folded, *others]
+    # An upgrade that waits comes first, because no other remedy works before it has finished.
+    return sorted([*folded, *others], key=lambda one: not (survey.is_upgrading and one.subject == "level"))
 
 
 def _may_be_consequence(effect: Finding, failures: int) -> bool:

@@ -113,9 +113,8 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report each faulty disk, a shortage of disks for writes, the scrub, and the disk metrics."""
     facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
-    if lack := disk_shortage_finding(
-        [one for one in disks if one.disk_id not in of_classes], space, survey.config.copies
-    ):
+    lack = disk_shortage_finding([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies)
+    if lack and not survey.is_upgrading:  # the disks of other hosts are only known from the metadata
         report.add(*lack, is_effect=True)
     awaited = (
         sorted((one.node for one in disks_missing_after_restore(space, survey.config)), key=natural_sort_key)

@@ -72,8 +72,9 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the loss of the quorum, each faulty member, and the member metrics."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
-    has_quorum = survey.space is not None or survey.is_upgrading
-    if not has_quorum and len(facts.members) == 1:
+    if survey.is_upgrading:
+        pass  # the section `level` says why nothing is served
+    elif survey.space is None and len(facts.members) == 1:
         report.add("unavailable", "the only metadata member is not available", is_effect=True)
         if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
             report.add(
@@ -81,7 +82,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 "the member repairs itself when it starts; run a recovery only if its log says that it cannot",
                 "recover",
             )
-    elif not has_quorum:
+    elif survey.space is None:
         report.add("unavailable", "the metadata has no quorum: no leader has a majority of the members", is_effect=True)
         is_moving = survey.address.lost or survey.address.is_pending
         has_successor = any(one.is_foreign for one in facts.members)
@@ -91,7 +92,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 "first start the other members; run a recovery only if most of them are permanently lost",
                 "recover",
             )
-    elif leaders and leaders[0].drive_fault and not survey.is_upgrading:
+    elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
     elif _members_lack_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"

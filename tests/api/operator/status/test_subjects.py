@@ -61,6 +61,7 @@ from tests.api.operator.status.watched import disk_id, parse_command, spread, wa
 from tests.api.steward.host_sync.hosts import settle, three_hosts
 from tests.api.steward.replication.sites import document, rule, two_sites
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
+from tests.driver import hang
 from tests.folders import short_folder
 from tests.metaraft.mirror.drives import Drives
 from tests.polling import TIMEOUT_S, until
@@ -210,7 +211,7 @@ async def a_worker_of_the_steward_always_fails(_patch):
 
 @breaks("slices", "no steward works on 64 of 64 partitions", "process restart steward-1")
 async def the_only_steward_takes_no_slices(patch):
-    patch.setattr(StewardLease, "hold", lambda *_: trio.sleep_forever())
+    patch.setattr(StewardLease, "hold", hang)
     async with watched(stewards=1) as w:
         await w.cluster.start("steward-1")
         yield w
