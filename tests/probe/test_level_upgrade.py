@@ -184,7 +184,6 @@ def assert_blocked(host, reason):
     assert (response.status, reason in response.body.decode()) == (503, True)
     assert reason in host.run("disk", "set", "chunk-1", "--weight=50", code=CommandExit.UNAVAILABLE)
     assert reason in host.run("backup", "add", host.site.mode.root / "file", code=CommandExit.UNAVAILABLE)
-    assert reason in host.up(code=CommandExit.UNAVAILABLE)
     assert backups_before_upgrade(host.site.mode.root) == []
 
 

@@ -29,12 +29,13 @@ def facts(*down, leader="meta-1", ready=True, blocked="", disk="ok"):
     }
 
 
+@pytest.mark.parametrize("own", [ALL, FIRST], ids=["alone", "with other hosts"])
 @pytest.mark.parametrize("is_progress", [True, False])
-def test_a_start_waits_for_the_upgrade_of_its_store_unless_that_needs_an_operator(is_progress):
+def test_a_start_waits_for_the_upgrade_of_its_store_unless_that_needs_an_operator(is_progress, own):
     finding = {"subject": "level", "severity": "unavailable", "text": "upgrade", "progress": is_progress}
     status = facts(ready=False, blocked="upgrade") | {"findings": [finding]}
-    assert startup_wait_reason(status, ALL, {}) == ("upgrade" if is_progress else None)
-    found = find_not_ready_reasons(status, ALL, {})
+    assert startup_wait_reason(status, own, {}) == ("upgrade" if is_progress else None)
+    found = find_not_ready_reasons(status, own, {})
     assert (found.serves, found.cluster, exit_code(found)) == (False, "upgrade", 5)
 
 
