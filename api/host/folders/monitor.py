@@ -492,7 +492,7 @@ class FolderMonitor:
             elif _has_failed_permanently(child) or self._has_unfinished_replacement(child, node):
                 await self._replace_node(child)
                 return True  # check no more nodes: replacing this node has made the fetched cluster status stale
-            elif node["up"]:
+            elif node["up"] and node.get("state") != "starting":  # a disk that starts may turn out to be an old one
                 self._healthy_processes[child.name] = child.process
                 if self._failed_replacements.pop(child.name, None):
                     self._supervisor.changed.set()
