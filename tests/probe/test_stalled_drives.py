@@ -7,10 +7,11 @@ from functools import partial
 import pytest
 import trio
 
-from api.core.data.nodes import Nodes
 from api.host.folders import folder as host_folder
 from chaos.sim.machine.files import drive_of_file
 from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S, MIB
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.storage.database import Store
 from tests.driver import Site, wait
 from tests.driver.drives import assert_has, leave_upload, schemes
@@ -150,11 +151,12 @@ def test_a_stall_moves_no_mirror_and_recommends_no_replacement(drives, seconds):
 
 
 def test_a_bucket_that_is_created_during_the_first_start_waits_for_all_disks():
-    async def register(nodes, disk, usual=Nodes._commit_disk_registration):
-        await trio.sleep(3 * int(disk.node[-1]))
-        await usual(nodes, disk)
+    async def commit(meta, command, usual=MetaClient.commit, *, deadline, **named):
+        delay_s = 3 * int(command.disk.node[-1]) if isinstance(command, RegisterDisk) else 0
+        await trio.sleep(delay_s)
+        return await usual(meta, command, deadline=deadline + delay_s, **named)
 
-    Nodes._commit_disk_registration = register
+    MetaClient.commit = commit
     (site := Site()).begin(drives=4)
     assert wait(lambda: site.http.s3("PUT", "/files").status, lambda status: status != 503, retried=(OSError,)) == 200
     site.wait_ok()

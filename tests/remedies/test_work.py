@@ -34,22 +34,21 @@ def test_a_worker_hangs(site):
     states.STUCK_S = usual
 
 
-def start_with_lease(site, hold):
-    report.STALLED_S, usual, StewardLease.hold = 8, StewardLease.hold, hold
+def start_without_lease(site):
+    report.STALLED_S, usual, StewardLease.hold = 8, StewardLease.hold, hang
     site.start()
     StewardLease.hold = usual
 
 
 @repairs("workers", "no steward holds the lease", "process restart")
 def test_the_steward_does_not_take_the_lease(site):
-    start_with_lease(site, hang)
+    start_without_lease(site)
     site.follow()
 
 
 @repairs("slices", "no steward works on", "process restart")
 def test_the_steward_takes_no_slices(site):
-    hold = StewardLease.hold
-    start_with_lease(site, lambda lease, work, _share_workers: hold(lease, work))
+    start_without_lease(site)
     site.follow()
 
 
