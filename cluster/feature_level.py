@@ -1,6 +1,6 @@
 """The feature levels of this release. `metaraft.protocol.levels` says what a level is."""
 
-LEVEL = 7
+LEVEL = 8
 """The highest feature level that this release supports, and the level of a new cluster."""
 
 LEVEL_MIN = 7

@@ -59,16 +59,6 @@ sys.exit(__main__.main())
 """
 """A member that gets SIGKILL when the raise reaches the step in its first argument."""
 
-LATER_MEMBER = """
-import sys
-from cluster import feature_level
-feature_level.LEVEL = feature_level.LEVEL_MIN + 1
-from metaraft.__main__ import main
-del sys.argv[1 : sys.argv.index("--config")]
-sys.exit(main())
-"""
-"""A member that supports one more level. Its arguments are the command line of an ordinary member."""
-
 
 def steps_from(level):
     return ["unfinished backup", "backup", *map(str, range(level + 1, LEVEL_MIN + 1))]
@@ -99,11 +89,11 @@ def test_the_raise_continues_after_a_kill_at_each_step_and_keeps_its_first_backu
     assert [one.level for one in backups_before_upgrade(folder)] == [level]
 
 
-def test_a_later_release_stops_at_the_lowest_level_until_an_operator_raises_it(folder):
+def test_an_old_store_stops_at_the_lowest_level_until_an_operator_raises_it(folder):
     stored_cluster("cluster-2", folder)
     own = {f"{name}_listen": f"127.0.0.1:{free_loopback_ports(1)[0]}" for name in ("object", "operator")}
     edit_config(str(folder), lambda document: document["api"][0].update(own))
-    with ClusterProcesses(folder, wrap={"meta-1": [sys.executable, "-P", "-c", LATER_MEMBER]}) as roles:
+    with ClusterProcesses(folder) as roles:
         operator = Http(roles.access(operator=True))
         status = wait(lambda: operator("GET", "/status").json, lambda found: found["level_max"] > LEVEL_MIN)
         assert (status["level"], status["ready"]) == (LEVEL_MIN, True)

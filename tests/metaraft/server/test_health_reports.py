@@ -7,7 +7,6 @@ from cluster.feature_level import LEVEL_MIN
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.server import health_reports
 from metaraft.server.health_reports import FIRST_REPORT_TIMEOUT_S, REPORT_AGE_S_MAX, TRANSFER_INTERVAL_S, HealthReports
 
 SEATS = Membership({slot: SlotAssignment(f"{slot}.1", retired=(f"{slot}.0",)) for slot in (1, 2, 3)})
@@ -84,8 +83,8 @@ def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None
     assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).all_commands_refusal is None
 
 
-def test_the_level_may_be_raised_to_what_all_members_know_and_above_the_lowest_only_while_all_report(monkeypatch):
-    monkeypatch.setattr(health_reports, "LEVEL", later := LEVEL_MIN + 1)
+def test_the_level_may_be_raised_to_what_all_members_know_and_above_the_lowest_only_while_all_report():
+    later = LEVEL_MIN + 1
     assert weighed(report("2.1", level=6), report("3.1", level=8)).level_max == 6
     assert weighed(report("2.1", level=6)).level_max == 6
     assert weighed(report("2.1", level=later), level=later).level_max == LEVEL_MIN
