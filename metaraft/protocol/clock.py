@@ -30,6 +30,7 @@ PAUSE_MS_MAX = 10 * 86_400_000
 """The longest cluster downtime that counts as elapsed time for expiry without an operator's confirmation. Ten days
 cover a working week and the weekends before and after it."""
 
+LOWEST_CLOCK_LEVEL = 8
 DATE_RANGES_LEVEL = 7
 DATE_RANGES_MAX = 16
 """The most ranges of dates that the clock remembers. Beyond that it merges ranges, which only delays expiry."""
@@ -67,7 +68,8 @@ class DateRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The leader's wall clock and the time counted by monotonic clocks, as of the last log entry. `paused_ms` is
-    cluster downtime, which counts toward lifecycle expiry but not toward Object Lock retention.
+    cluster downtime, or time that a wall clock has disputed. It counts toward lifecycle expiry but not toward Object
+    Lock retention.
 
     From level 7 on, `set_ms` is the total by which `counted_ms` was set forward, and `ranges` covers all dates given
     since, in the order in which they were given. The last range extends to the current date.
@@ -193,6 +195,18 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def running_ms(self) -> int:
         """The running time. Only its differences have a meaning."""
         return self.counted_ms - self.set_ms
+
+    @property
+    def was_checked(self) -> bool:
+        """Whether a synchronized clock has ever been read."""
+        return any(one.is_checked for one in self.ranges)
+
+    @property
+    def is_downtime_disputed(self) -> bool:
+        """Whether `paused_ms` may include time that has never passed, and no synchronized clock gives the date."""
+        if self.ranges and self.ranges[-1].is_checked:
+            return False
+        return not self.was_checked or self.expiry_clock.unconfirmed_wall_offset_ms < 0
 
     def begin_retention(self, retention: Retention, dated_ms: int = 0) -> Retention:
         """Return a retention that begins now, as it is stored. A default retention was computed from `dated_ms`.

@@ -12,7 +12,9 @@ from cluster.feature_level import LEVEL_MIN, LEVEL_MIN_VERSION
 from metaraft.protocol.messages import MemberStatus
 from trilith import __version__
 
-SAFETY_FIXES: dict[int, tuple[str, ...]] = {}
+SAFETY_FIXES: dict[int, tuple[str, ...]] = {
+    8: ("a retention holds even if the clock was ahead at the first start",),
+}
 """The faults that each level above `LEVEL_MIN` corrects. The status names them until an operator raises the level."""
 
 

@@ -8,6 +8,9 @@ The rules from feature level 7 on:
   whatever the clock showed at the first start.
 * Downtime counts for retention only if an operator has confirmed the time, or has chosen to trust a synchronized clock.
 * The lead of a range of dates is never too high, so nothing appears older than it is.
+
+From level 8 on, a wall clock that is behind the count takes back the time for retention, because the count may have
+begun under a clock that was ahead. Only a clock that is not synchronized, after one that was, is not believed.
 """
 
 from itertools import pairwise
@@ -18,6 +21,7 @@ from cluster.wall_clock import EARLIEST_S
 from metaraft.protocol.clock import (
     DATE_RANGES_LEVEL,
     DATE_RANGES_MAX,
+    LOWEST_CLOCK_LEVEL,
     PAUSE_MS_MAX,
     TOLERANCE_MS,
     Clock,
@@ -51,6 +55,8 @@ def advance_clock(state: State, reading: ClockReading) -> None:
     clock = _end_current_range(clock, before.latest_ms)
     if reading.is_synchronized:
         clock = _correct_by_synchronized_clock(clock, reading, is_empty=not state.buckets)
+    if state.level >= LOWEST_CLOCK_LEVEL and (reading.is_synchronized or not clock.was_checked):
+        clock = _take_back_retention_time(clock)
     state.clock = _begin_range(clock, is_checked=reading.is_synchronized)
 
 
@@ -89,6 +95,13 @@ def _correct_by_synchronized_clock(clock: Clock, reading: ClockReading, *, is_em
         return replace(one, lead_ms=lead_ms, is_checked=True, error_ms=_zero_if_tolerated(lead_ms - clock.lead_ms))
 
     return replace(clock, ranges=tuple(one if one.is_checked else check(one) for one in clock.ranges))
+
+
+def _take_back_retention_time(clock: Clock) -> Clock:
+    """Lower the time for retention to a wall clock that is behind it. The time for expiry and the dates stay."""
+    if clock.unconfirmed_wall_offset_ms >= 0 or clock.wall_ms < 1000 * EARLIEST_S:
+        return clock
+    return _set_counts(clock, clock.wall_ms, clock.counted_ms + clock.paused_ms)
 
 
 def _count_lead_as_downtime(clock: Clock, lead_ms: int) -> Clock:

@@ -12,6 +12,7 @@
 
 from msgspec.structs import replace
 
+from metaraft.protocol.clock import LOWEST_CLOCK_LEVEL
 from metaraft.protocol.locks import RETAIN_UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
@@ -83,7 +84,8 @@ def retention_to_store(state: State, old: Retention | None, new: Retention | Non
     clock = state.clock
     if new is None or clock is None:
         return new
-    new = clock.begin_retention(new)
+    is_start_unknown = state.level >= LOWEST_CLOCK_LEVEL and clock.is_downtime_disputed
+    new = Retention(new.mode, new.until_ms) if is_start_unknown else clock.begin_retention(new)
     if old is None or not _extends_retention(old, new) or clock.has_retention_ended(old):
         return new
     if new.until_ms == old.until_ms:

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from cluster.feature_level import LEVEL
 from metaraft.protocol.clock import DATE_RANGES_MAX, TOLERANCE_MS
 from metaraft.protocol.commands.backups import (
     BackupProgress,
@@ -41,7 +42,7 @@ WRONG = [8 * HOUR_MS, -8 * HOUR_MS, 5 * DAY_MS, TEN_YEARS_MS, IN_1970]
 class Server(Leader):
     """Has a bucket with a default retention of one day."""
 
-    def __init__(self, wrong_ms=0, *, is_trusted=False, level=7):
+    def __init__(self, wrong_ms=0, *, is_trusted=False, level=LEVEL):
         super().__init__(level, wrong_ms, is_trusted)
         self.do(CreateBucket("locked", "", Replicated(3), lock=BucketLock(DefaultRetention("COMPLIANCE", days=1))))
 
@@ -53,8 +54,8 @@ class Server(Leader):
         self.wrong_ms, self.is_synchronized = wrong_ms, True
         self.run(1000)
 
-    def lock(self, *, is_default):
-        lock = None if is_default else Lock(Retention("COMPLIANCE", self.real_ms + DAY_MS))
+    def lock(self, *, is_default, period_ms=DAY_MS):
+        lock = None if is_default else Lock(Retention("COMPLIANCE", self.real_ms + period_ms))
         return VersionSelector(self.do(replace(put("k", bucket="locked", bucket_id=2), lock=lock)).revision)
 
     def can_delete(self, version):
@@ -125,6 +126,37 @@ def test_a_lying_time_server_ends_no_lock_even_if_the_lock_is_extended(longer_ms
     assert not server.can_delete(version)
 
 
+@pytest.mark.parametrize("has_daemon", [False, True])
+@pytest.mark.parametrize("is_locked_first", [False, True])
+def test_a_clock_that_was_ahead_at_the_first_start_ends_no_lock(is_locked_first, has_daemon):
+    server = Server(year_ms := 365 * DAY_MS)
+    server.is_synchronized = has_daemon
+    server.restart(0)
+    period_ms = year_ms + DAY_MS if is_locked_first else DAY_MS
+    version = server.lock(is_default=False, period_ms=period_ms) if is_locked_first else None
+    server.wrong_ms = 0
+    server.restart(0)
+    version = version or server.lock(is_default=False)
+    server.run(period_ms - HOUR_MS)
+    server.boot(0, TEN_YEARS_MS)
+    assert not server.can_delete(version)
+    server.boot(0)
+    server.run(HOUR_MS)
+    assert server.can_delete(version)
+
+
+@pytest.mark.parametrize(("was_synchronized", "wrong_ms"), [(True, -400 * DAY_MS), (False, IN_1970)])
+def test_a_boot_with_an_old_date_delays_no_lock(was_synchronized, wrong_ms):
+    server = Server()
+    server.is_synchronized = was_synchronized
+    server.restart(0)
+    version = server.lock(is_default=False)
+    server.boot(0, wrong_ms)
+    server.boot(0)
+    server.run(DAY_MS)
+    assert server.can_delete(version)
+
+
 def test_the_key_of_a_version_stays_although_the_lock_was_dated_too_early():
     server, remove = Server(is_trusted=True), RemoveNamedKey("k", in_use=True)
     server.synchronize()
@@ -169,6 +201,21 @@ def test_no_series_of_boots_ends_a_period_early(seed):
             assert server.real_ms - locks.pop(version) >= DAY_MS - TOLERANCE_MS
         for date_ms in [*dates][-8:] + rng.sample([*dates], 1):
             assert server.age_ms(date_ms) <= server.real_ms - dates[date_ms] + TOLERANCE_MS
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_without_a_time_daemon_no_lock_ends_early_once_the_clock_has_been_right(seed):
+    rng = Random(seed)
+    server, locks = Server(rng.choice(WRONG)), {}
+    server.boot(0)
+    for _ in range(100):
+        if rng.random() < 0.4:
+            server.boot(rng.choice((0, HOUR_MS, 20 * DAY_MS)), rng.choice([0, 0, *WRONG]))
+        else:
+            server.run(rng.randrange(5 * HOUR_MS))
+        locks[server.lock(is_default=False)] = server.real_ms
+        for version in [one for one in [*locks][-6:] if server.can_delete(one)]:
+            assert server.real_ms - locks.pop(version) >= DAY_MS - TOLERANCE_MS
 
 
 def test_a_server_without_a_time_daemon_keeps_expiring_after_many_nights():
