@@ -47,4 +47,4 @@ def permissions_warning(resource: str) -> str:
 
 def leading_slash_warning(key: str) -> str:
     """Return a warning if a key to be written starts with a slash, which often comes from an empty shell variable."""
-    return f"{key!r} begins with a slash, so with s3.like_minio no S3 client can read it" if key[:1] == "/" else ""
+    return f"{key!r} begins with a slash, which is part of the key" if key[:1] == "/" else ""

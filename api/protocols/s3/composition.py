@@ -11,6 +11,7 @@ from api.core.access.keyring import Keyring
 from api.core.events.notifications.buckets import BucketNotifications
 from api.core.operations.inventory.inventories import Inventories
 from api.core.operations.large_puts import LargePuts
+from api.core.operations.minio_keys import MinioKeys
 from api.core.operations.operations import Operations
 from api.core.operations.permissions.bucket_access import BucketAccess
 from api.core.operations.transactions.transactions import Transactions
@@ -102,6 +103,7 @@ def build_s3_components(
     buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, AclResolver(access)
     new_objects = NewObjectAuthorizer(acls, section.like_minio)
     regions = Regions(section.region)
+    minio_keys = MinioKeys(operations.meta) if section.like_minio else None
     posts = FormUploadHandler(
         keyring,
         authorizer,
@@ -113,7 +115,7 @@ def build_s3_components(
         section.sigv2,
         section.domains,
         now,
-        section.like_minio,
+        minio_keys,
     )
     authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now, like_minio=section.like_minio)
     originals = ImportHeaderAuthorizer(operations.meta, authorizer)
@@ -147,6 +149,7 @@ def build_s3_components(
         now=now,
         extensions=_build_minio_extensions(operations, new_objects, config.limits),
         like_minio=section.like_minio,
+        minio_keys=minio_keys,
     )
 
 
@@ -199,7 +202,7 @@ def build_object_handlers(
         "GetObject": downloads.get,
         "HeadObject": downloads.get,
         "DeleteObject": objects.delete,
-        "DeleteObjects": DeleteObjectsHandler(operations.objects, authorizer).post,
+        "DeleteObjects": DeleteObjectsHandler(operations.objects, authorizer, MinioKeys(operations.meta)).post,
         "GetObjectAttributes": AttributesHandler(operations.objects).get,
         "GetObjectTagging": tagging.get,
         "PutObjectTagging": tagging.put,

@@ -19,6 +19,7 @@ from api.core.access.policies.actions import action_for_operation
 from api.core.access.preconditions import headers_need_read_permission
 from api.core.access.principal import ANONYMOUS, Context
 from api.core.operations.buckets import Buckets
+from api.core.operations.minio_keys import MinioKeys
 from api.core.operations.names import decode_key, is_possible_bucket_name
 from api.core.operations.values import maybe_parse_upload_id
 from api.protocols.s3.auth.authentication import SignatureAuthentication
@@ -26,6 +27,7 @@ from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.buckets.listening import BucketEventStreamHandler, is_bucket_event_stream_request
 from api.protocols.s3.control import S3ControlApi, is_s3_control_request
 from api.protocols.s3.cross_origin import CorsHandlers
+from api.protocols.s3.formats import copy_source
 from api.protocols.s3.formats.headers import without_empty_headers
 from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.formats.originals import BATCH, ORIGINAL, QUIET, REVISION
@@ -33,6 +35,7 @@ from api.protocols.s3.formats.owners import EXPECTED_OWNER, check_expected_owner
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.formats.replication import REPLICA
 from api.protocols.s3.minio.extension import Extension
+from api.protocols.s3.minio.slashes import resolve_copy_source, resolve_key_in_path
 from api.protocols.s3.minio.spellings import normalize_minio_request, translate_error_like_minio
 from api.protocols.s3.minio.veeam import VEEAM_KEYS
 from api.protocols.s3.objects.post import FormUploadHandler
@@ -99,6 +102,7 @@ class S3Components:
     now: Callable[[], float] = time.time
     extensions: Mapping[str, Extension] = field(default_factory=dict)
     like_minio: bool = False
+    minio_keys: MinioKeys | None = None
     veeam: Handler | None = None
 
 
@@ -212,7 +216,12 @@ class S3Dialect:
         query = parse_query(request.query) if request.query else {}
         raw_key, like_minio = address.key, self._components.like_minio
         if like_minio:
-            request, raw_key, query = normalize_minio_request(request, raw_key, query)
+            request, query = normalize_minio_request(request, query)
+        if minio_keys := self._components.minio_keys:
+            if raw_key and raw_key[:1] == b"/":
+                raw_key = await resolve_key_in_path(minio_keys, request, bucket, raw_key)
+            if copy_source.HEADER in request.headers:
+                request = await resolve_copy_source(minio_keys, request)
         operation = _resolve_operation(target, request, query)
         request.notes.operation = operation.name
         key = "" if raw_key is None else decode_key(raw_key)
@@ -239,6 +248,8 @@ class S3Dialect:
         if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
             await check_expected_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
         check_request_supported(operation, request)
+        if minio_keys and operation.name == "DeleteObject" and REPLICA not in request.headers:
+            await minio_keys.require_safe_to_delete(bucket, key, call, is_folder=FORCE_DELETE in request.headers)
         is_extended = SNOWBALL in request.headers or FORCE_DELETE in request.headers
         handler = self._run_minio_extension if is_extended else self._components.handlers[operation.name]
         admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)

@@ -8,7 +8,6 @@ from urllib.parse import quote
 from api.core.encryption.headers import SSE
 from api.protocols.s3.formats import copy_source
 from api.protocols.s3.formats.locks import MODE
-from api.protocols.s3.formats.replication import REPLICA
 from api.protocols.s3.protocol.checksums import HEADERS
 from api.protocols.s3.protocol.minio_values import normalize_etag, normalize_number
 from api.protocols.s3.protocol.routing import is_application_parameter
@@ -27,13 +26,10 @@ _SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
 _CHECKSUMS = frozenset({"x-amz-trailer", *HEADERS.values()})
 
 
-def normalize_minio_request(
-    request: Request, key: bytes | None, query: dict[str, str]
-) -> tuple[Request, bytes | None, dict[str, str]]:
-    """Return the request, its key and its query parameters in the form that an Amazon S3 client would send.
+def normalize_minio_request(request: Request, query: dict[str, str]) -> tuple[Request, dict[str, str]]:
+    """Return the request and its query parameters in the form that an Amazon S3 client would send.
 
-    Leading slashes are removed from the key, except for a replicated object, which could otherwise overwrite another
-    object. Raises the errors of `parse_copy_source` for an invalid copy source.
+    Raises the errors of `parse_copy_source` for an invalid copy source.
     """
     if names := request.headers.keys() & _HEADER_NORMALIZERS.keys():
         request = replace(request, headers=_normalize_headers(request, names))
@@ -46,7 +42,7 @@ def normalize_minio_request(
             for name, value in query.items()
             if name[:2] == "X-" or (not is_application_parameter(name, request.method) if value else name not in unset)
         }
-    return request, key if key is None or REPLICA in request.headers else key.lstrip(b"/"), query
+    return request, query
 
 
 def translate_error_like_minio(error: TrilithError, operation: str) -> TrilithError:
@@ -82,7 +78,7 @@ def _normalize_copy_source(value: str) -> str:
     """Normalize `x-amz-copy-source` as MinIO reads it: `+` is not a space, and an empty `versionId` is ignored."""
     source = copy_source.parse_copy_source(value.removesuffix("?versionId=").replace("+", "%2B"))
     version = "" if source.version is None else f"?versionId={selector_version_id(source.version)}"
-    return quote(f"{source.bucket}/{source.key.lstrip('/')}") + version
+    return quote(f"{source.bucket}/{source.key}") + version
 
 
 _HEADER_NORMALIZERS: dict[str, Callable[[str], str]] = {

@@ -24,6 +24,7 @@ from api.core.access.call import DEADLINE_EXTENSION_S_MAX, Call
 from api.core.access.locks import may_bypass_governance
 from api.core.access.preconditions import condition_needs_read_permission
 from api.core.access.principal import access_denied_error
+from api.core.operations.minio_keys import MinioKeys
 from api.core.operations.names import decode_key
 from api.core.operations.objects import Objects
 from api.core.operations.values import DeleteResult
@@ -71,14 +72,18 @@ class DeleteObjectsHandler:
 
     objects: Objects
     authorizer: Authorizer
+    minio_keys: MinioKeys
 
     async def post(self, request: S3Request) -> Response:
         entries, quiet = parse_delete_request(
             await read_document(request, "Delete", checked=True, bytes_max=xml.BODY_BYTES_MAX)
         )
         if request.like_minio:
-            entries = [replace(one, key=one.key.lstrip("/"), version_id=one.version_id or None) for one in entries]
-        deletions = BulkDeleter(self.objects, self.authorizer, request)
+            keys = await self.minio_keys.resolve_all(request.bucket, [one.key for one in entries], request.call)
+            entries = [
+                replace(one, key=key, version_id=one.version_id or None) for one, key in zip(entries, keys, strict=True)
+            ]
+        deletions = BulkDeleter(self.objects, self.authorizer, request, self.minio_keys if request.like_minio else None)
         try:
             await deletions.run([*dict.fromkeys(entries)])
         finally:
@@ -95,11 +100,14 @@ class DeleteObjectsHandler:
 class BulkDeleter:
     """Authorizes and deletes the objects that one bulk delete request lists, and collects their outcomes."""
 
-    def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:
+    def __init__(
+        self, objects: Objects, authorizer: Authorizer, request: S3Request, minio_keys: MinioKeys | None = None
+    ) -> None:
         self.outcomes: dict[DeleteEntry, DeleteOutcome] = {}
         self._objects = objects
         self._authorizer = authorizer
         self._request = request
+        self._minio_keys = minio_keys
         self._is_bypass_requested = parse_boolean_header(request.headers, BYPASS)
         self._until = trio.current_time() + DEADLINE_EXTENSION_S_MAX
         self._started_entries: dict[DeleteEntry, RequestLogFields] = {}
@@ -191,6 +199,8 @@ class BulkDeleter:
         # Policy conditions use the ETag of this DeleteObjects entry; the request's If-Match header has no effect.
         context = request.context.with_condition_keys({"s3:if-match": entry.etag or ()})
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
+        if self._minio_keys:
+            await self._minio_keys.require_safe_to_delete(request.bucket, deletion.key, call)
         name = ObjectName(request.bucket, deletion.key, deletion.which)
         if condition_needs_read_permission(action, deletion.condition):
             await self._authorizer.authorize_read(name, call, context)

@@ -26,6 +26,7 @@ from api.core.encryption.headers import (
 )
 from api.core.operations.buckets import Buckets
 from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.minio_keys import MinioKeys
 from api.core.operations.names import decode_key
 from api.core.operations.objects import Objects
 from api.core.operations.values import ObjectDescription, WriteResult
@@ -80,7 +81,7 @@ class FormUploadHandler:
     v2: bool
     domains: tuple[str, ...]
     now: Callable[[], float] = time.time
-    like_minio: bool = False
+    minio_keys: MinioKeys | None = None
 
     async def handle(self, request: Request, bucket: str) -> Response:
         """Authenticate and authorize a form upload, and store its file as an object. Raises TrilithError on failure."""
@@ -95,10 +96,10 @@ class FormUploadHandler:
         if policy is not None:
             policy.check(fields, bucket=bucket, now=self.now())
         fields = without_empty_headers(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
-        if self.like_minio and "key" in fields:
-            fields["key"] = fields["key"].lstrip("/")
         request = replace(request, headers=without_empty_headers(request.headers, request.method))
         call = Call(principal, request.deadline, request.request_id, notes=request.notes, post=True)
+        if self.minio_keys and "key" in fields:
+            fields["key"] = await self.minio_keys.resolve(bucket, fields["key"], call)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
         given = replace(request, headers=_equivalent_put_headers(request.headers, as_headers))
         facts = partial(request_condition_keys, given, "PostObject", {}, signature, self.now())
