@@ -8,7 +8,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from cluster.volumes import unescape_mount_path
+
 _PROCESS = Path("/proc/self")
+
+_SHOWN_SHARE = 0.99
+"""A total in /proc/meminfo is a limit below this share of the machine's memory, which a balloon may be changing."""
 
 
 def available_cores() -> float:
@@ -36,9 +41,14 @@ def memory_bytes() -> int:
 def memory_limit() -> int | None:
     """Return the lowest cgroup memory limit in bytes, or None if no limit is below the machine's memory.
 
-    `memory.high` counts as a limit, because the kernel throttles processes above it almost to a halt.
+    `memory.high` counts as a limit, because the kernel throttles processes above it almost to a halt. So does the total
+    in /proc/meminfo: in an LXC container, as on Proxmox, LXCFS shows there the limit of a cgroup that is not visible.
     """
-    found: list[str] = []
+    found = (
+        [str(total)]
+        if (total := _meminfo_bytes("MemTotal")) and total < _SHOWN_SHARE * _physical_memory_bytes()
+        else []
+    )
     for group in _cgroup_folders("memory"):
         found += _read_cgroup_values(group, "memory.max") + _read_cgroup_values(group, "memory.high")
         # Cgroup v1 also reports the limits of ancestors that are not visible.
@@ -55,9 +65,14 @@ def unreclaimable_memory_bytes() -> int:
 
 def is_memory_nearly_exhausted() -> bool:
     """Return whether little memory is left for the page cache, which also holds the executable code."""
-    available = re.search(r"MemAvailable: *(\d+)", _read_text_or_empty(_PROCESS.with_name("meminfo")))
-    is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _physical_memory_bytes()
+    available, total = _meminfo_bytes("MemAvailable"), _meminfo_bytes("MemTotal") or _physical_memory_bytes()
+    is_machine_full = available is not None and available < 0.1 * total
     return is_machine_full or unreclaimable_memory_bytes() > 0.75 * (memory_limit() or math.inf)
+
+
+def _meminfo_bytes(name: str) -> int | None:
+    found = re.search(rf"^{name}: *(\d+)", _read_text_or_empty(_PROCESS.with_name("meminfo")), re.MULTILINE)
+    return 1024 * int(found[1]) if found else None
 
 
 def _read_memory_stat(group: Path) -> dict[str, str]:
@@ -79,15 +94,11 @@ def _cgroup_folders(controller: str) -> Iterator[Path]:
     for line in _read_text_or_empty(_PROCESS / "mountinfo").split("\n"):
         mount, is_of_kind, options = line.partition(f" - {kind} ")
         if is_of_kind and (kind == "cgroup2" or controller in options.split(",")):
-            root, mount_point = map(_unescape_mount_path, mount.split(" ")[3:5])
+            root, mount_point = map(unescape_mount_path, mount.split(" ")[3:5])
             if own.is_relative_to(root) and ".." not in (inner := own.relative_to(root)).parts:
                 yield from (mount_point / one for one in (inner, *inner.parents))
             else:  # a container's own cgroup, if it was mounted in another cgroup namespace
                 yield mount_point
-
-
-def _unescape_mount_path(field: str) -> Path:
-    return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))
 
 
 def _read_cgroup_values(group: Path, name: str) -> list[str]:

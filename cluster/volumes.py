@@ -11,6 +11,7 @@ Sources: proc_pid_mountinfo(5), proc_pid_fdinfo(5), sysfs(5).
 """
 
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -65,10 +66,22 @@ def depth_in_file_system(folder: Path) -> int:
 
     Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
     """
-    with suppress(KeyError):  # a chroot does not list its own mount
-        root, point = _read_mounts()[_mount_id(folder)].split(" ")[3:5]
-        return len(Path(root).parts) - 1 + len(folder.resolve().parts) - len(Path(point).parts)
-    return len(folder.parts) - 1
+    return len(path_in_file_system(folder).parts) - 1
+
+
+def path_in_file_system(folder: Path) -> Path:
+    """Return a folder's path from the root of its file system, which a bind mount does not change.
+
+    Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
+    """
+    fields = describe_mount(folder) or "/ /"  # a chroot does not list its own mount
+    root, point = map(unescape_mount_path, fields.split(" "))
+    return Path(root, *folder.resolve().parts[len(point.parts) :])
+
+
+def unescape_mount_path(field: str) -> Path:
+    """Return the path in a field of mountinfo or fstab, which have octal escapes for spaces."""
+    return Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), field))
 
 
 def describe_mount(folder: Path) -> str:

@@ -55,3 +55,12 @@ def test_the_lowest_limit_of_the_own_cgroup_and_its_ancestors_counts(tmp_path, m
     monkeypatch.setattr(machine, "_PROCESS", tmp_path)
     monkeypatch.setattr(os, "process_cpu_count", lambda: 8)
     assert (machine.memory_limit(), machine.available_cores()) == (limit, cores)
+
+
+@pytest.mark.parametrize(("available", "is_exhausted"), [(LOW // 2, False), (LOW // 20, True)])
+def test_the_limit_of_an_lxc_container_is_found_in_meminfo(tmp_path, monkeypatch, available, is_exhausted):
+    monkeypatch.setattr(machine, "_PROCESS", tmp_path / "self")
+    (tmp_path / "meminfo").write_text(f"MemTotal: {LOW // 1024} kB\nMemAvailable: {available // 1024} kB\n")
+    assert (machine.memory_limit(), machine.is_memory_nearly_exhausted()) == (LOW, is_exhausted)
+    monkeypatch.setattr(machine, "_physical_memory_bytes", lambda: LOW)
+    assert machine.memory_limit() is None
