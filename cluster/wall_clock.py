@@ -8,12 +8,29 @@ from cluster.linux import libc
 EARLIEST_S = 1_577_836_800
 """The start of 2020. An earlier time comes from a clock that was never set."""
 
-_TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
+_UNSYNCHRONIZED_ERROR_US = 16_000_000
+"""The kernel's maximum error of a clock that was never set, or that no daemon has corrected for about nine hours."""
+
+
+class _Timex(ctypes.Structure):
+    """The start of struct timex, and space for its other fields."""
+
+    _fields_ = (
+        ("modes", ctypes.c_uint),
+        ("offset", ctypes.c_long),
+        ("frequency", ctypes.c_long),
+        ("error_max_us", ctypes.c_long),
+        ("rest", ctypes.c_char * 480),
+    )
 
 
 def is_wall_clock_synchronized() -> bool:
-    """Return whether the kernel reports that a time daemon keeps the wall clock synchronized (adjtimex(2))."""
-    return libc.adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES_MAX)) not in (-1, _TIME_ERROR)
+    """Return whether the kernel reports that a time daemon keeps the wall clock synchronized (adjtimex(2)).
+
+    Like `timedatectl`, this goes by the maximum error. The flag STA_UNSYNC stays set under chrony without `rtcsync`.
+    """
+    state = _Timex(error_max_us=_UNSYNCHRONIZED_ERROR_US)
+    return bool(libc.adjtimex(ctypes.byref(state)) != -1 and state.error_max_us < _UNSYNCHRONIZED_ERROR_US)
 
 
 def is_synchronized_time(wall_s: float) -> bool:
