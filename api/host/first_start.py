@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from api.host.folders.mount_records import record_mount
 from api.host.spec import HostSpec
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -44,7 +45,9 @@ def create_cluster(spec: HostSpec) -> Config:
     refuse_minio_data([spec.folder, *spec.disks])
     with remove_new_folders_on_failure(spec.folder), hold_supervisor_lock(spec.folder / RUN_NAME):
         refuse_unfinished_recovery(spec.folder)
-        return create_cluster_in_locked_folders(spec)
+        made = create_cluster_in_locked_folders(spec)
+    record_mount(Path(made.base))
+    return made
 
 
 def create_cluster_in_locked_folders(

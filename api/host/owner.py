@@ -5,6 +5,7 @@ import os
 from copy import replace
 from pathlib import Path
 
+from api.host.folders.unmounted import refuse_unmounted_cluster_folder
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME
 from cluster.local.accounts import was_command_started_as_root
@@ -18,9 +19,11 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     """Switch to the user who owns the spec's folder, and make that user the owner of the new disk and member folders.
 
     Returns the spec with files that the owner can read. If `serves` is set, the process drops root's privileges
-    permanently. Raises Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if
-    `autojoin` is waiting in the folder.
+    permanently. Raises Refused: NotMounted if the folder's drive is missing, WrongOwner or BadFolder if the owner
+    cannot use a folder, and AlreadyRunning if `autojoin` is waiting in the folder.
     """
+    if not spec.is_server:  # a server can do without some of its folders, and checks them together
+        refuse_unmounted_cluster_folder(spec.folder, (*spec.disks, *spec.member_dir))
     act_as_cluster_owner(folder := spec.folder, starts=True)
     refuse_if_autojoin_waiting(folder)
     # A host that already has a cluster must start even if some of its drives are missing.

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from api.host.admin import reshape
+from api.host.folders import unmounted
 from api.steward.repair.repair import Repair
 from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from cluster.local import unmounted
 from cluster.local.change_waits import ChangeWait
 from tests.driver import Site, wait
 from tests.driver.drives import assert_has, leave_upload, restart_with, schemes

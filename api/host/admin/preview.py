@@ -9,11 +9,11 @@ import msgspec
 
 from api.host.admin.layout import read_server, server_as_last_planned
 from api.host.folders.folder_set import FolderSet
+from api.host.folders.unmounted import refuse_unmounted_drives
 from cluster.errors import Refused
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_drives import DiskSpace, describe_server, disk_of_folder, measure_new_drive
 from cluster.local.supervisor import load_supervisor_config, supervisor_pid
-from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices, Server
 from cluster.planner.plan import is_noticeably_better, plan_first_start, plan_growth, plan_improvement
 from cluster.planner.space import usable_bytes_of_server

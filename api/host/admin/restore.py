@@ -37,6 +37,7 @@ from api.host.backup.verify_metadata import (
     verify_backup,
 )
 from api.host.first_start import options_for_plan
+from api.host.folders.unmounted import refuse_unmounted_drives
 from api.host.foreground import READY_TIMEOUT_S
 from api.host.recovery.steps import adopt_disk
 from api.host.session import run_with_admin
@@ -80,7 +81,6 @@ from cluster.local.supervisor import (
     remove_new_folders_on_failure,
 )
 from cluster.local.takeover import enclosing_minio_folder
-from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.log import log_only_errors
 from cluster.planner.model import Plan, Server
 from cluster.planner.plan import SMALL_RESERVE, plan_restore

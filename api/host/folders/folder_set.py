@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from api.host.folders import forks
 from api.host.folders.folder import CANCELLED_FILE, HostFolder
+from api.host.folders.mount_records import describe_missing_mount, record_mount
 from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
 from api.host.folders.own_files import (
     CLUSTER_KEY,
@@ -208,7 +209,7 @@ class FolderSet(ExitStack):
             self._accept_file_changes(one, is_start=True)
         self._locate_nodes()
         self._validate_node_locations()
-        self._write_all_folders(self._restrict_permissions, is_start=True)
+        self._write_all_folders(self._take_folder_into_use, is_start=True)
         if len(self.folders) > 1 or not self.can_run_without_work_folder():
             self.use_work_folder()
         elif self.is_server and self.folders[0].rotates:
@@ -423,8 +424,12 @@ class FolderSet(ExitStack):
     # ---- startup
 
     def _initial_scan(self) -> None:
+        unmounted: dict[HostFolder, str] = {}
+
         def read(one: HostFolder) -> None:
             self._check(one.path)
+            if reason := describe_missing_mount(one.path):
+                unmounted[one] = reason
             one.lock_and_scan()
 
         self._read_all_folders(read, HANG_TIMEOUT_S)
@@ -432,6 +437,9 @@ class FolderSet(ExitStack):
             for one in self.folders:
                 one.reading.wait(SPIN_UP_TIMEOUT_S)
         _raise_non_os_errors(one.reading.error for one in self.folders)
+        # If another folder has the cluster, the server treats a folder without its drive as lost.
+        if unmounted and not any(one.scan.config for one in self.folders if one not in unmounted):
+            raise Refused("NotMounted", next(filter(None, map(unmounted.get, self.folders))))
         is_new = not any(one.scan.config for one in self.folders)
         for one in self.folders:  # skip empty folders: an unused mount point often belongs to root
             if not one.hangs and (is_new or one.scan.config):
@@ -522,10 +530,11 @@ class FolderSet(ExitStack):
             if is_spare and one.scan.has_foreign_files and not self._is_folder_retired(one):
                 raise Refused("ShapeFixed", f"{one.path} is not a disk of this host, and a new folder must be empty")
 
-    def _restrict_permissions(self, one: HostFolder) -> None:
+    def _take_folder_into_use(self, one: HostFolder) -> None:
         try:
             one.lock_for_writing()
         finally:
+            record_mount(one.path)
             if names := one.restrict_permissions():
                 self._add_notice(
                     f"other users can read {', '.join(names)} in {one.path}, and the file permissions cannot be "

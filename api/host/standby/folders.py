@@ -24,6 +24,7 @@ from api.client.progress import escape_for_terminal
 from api.client.terminal import print_message
 from api.host.first_start import options_for_plan
 from api.host.folders.folder_set import FolderSet, require_write_permission
+from api.host.folders.unmounted import refuse_unmounted_drives
 from api.host.spec import HostSpec
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import Hello, PrimaryIdentity
@@ -54,7 +55,6 @@ from cluster.local.standby import (
 )
 from cluster.local.supervisor import RUN_NAME, acquire_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
-from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.mirror_folders import MIRRORS
 from cluster.planner.model import Choices, Drive
 from cluster.planner.plan import plan_first_start

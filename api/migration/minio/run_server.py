@@ -22,6 +22,7 @@ from api.client.terminal import print_message
 from api.host.first_start import create_cluster_in_locked_folders, validate_root_key
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.layout_report import print_layout
+from api.host.folders.unmounted import refuse_unmounted_drives
 from api.host.foreground import StartupStep
 from api.host.run import run_host
 from api.host.spec import HostSpec
@@ -73,7 +74,6 @@ from cluster.local.server_layout import (
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.standby import is_standby
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, has_cluster, refuse_minio_data
-from cluster.local.unmounted import refuse_unmounted_drives
 from cluster.planner.model import Choices, Plan
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address

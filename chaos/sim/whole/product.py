@@ -24,6 +24,7 @@ lazy from cryptography.hazmat.primitives.asymmetric import ec, x25519
 lazy from structlog import _config, processors
 lazy from werkzeug.routing import Rule
 
+from api.host.folders import mount_records
 from chaos.sim.machine import files
 from chaos.sim.machine.programs import call_in_process
 from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, replace_attributes, wall_time
@@ -127,6 +128,7 @@ def _replace_system_calls() -> None:
     )
     roots = work_folder.work_folder_roots
     replace_in_all_modules(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
+    replace_attributes(mount_records, own_record_folders=lambda: [Path.cwd() / WORLD.process.host.name / "mounts"])
     replace_attributes(cold_pages, count_major_faults=lambda: 0)
     replace_attributes(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 

@@ -162,7 +162,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
     }
     for folder, uid in found.items():
         if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
-            start_as_owner(HostSpec(folders=(folder,)), serves=True)
+            start_as_owner(HostSpec(folders=(folder,), layout="server"), serves=True)
             return
 
 
