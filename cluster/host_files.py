@@ -40,6 +40,9 @@ CHOICES_FILE = "choices.json"
 STANDBY_FILE = "standby.secret"
 """The file that marks a server as a standby (`cluster.local.standby`)."""
 
+COPIED_FILE = "copied"
+"""The file that marks a server as a copy (`cluster.local.copied`)."""
+
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
@@ -81,6 +84,7 @@ HOST_FILES = (
     HostFile("address.json"),
     HostFile("restored.json", is_needed=True, is_set_aside=True),
     HostFile("restoring"),
+    HostFile(COPIED_FILE, is_set_aside=True),
     HostFile(STANDBY_FILE, is_needed=True),
     HostFile("joining.json"),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),

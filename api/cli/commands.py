@@ -197,7 +197,9 @@ HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
     },
     "Maintenance": {
         "recover": LazyCommand(".metadata.recover:recover", "Rebuild a cluster from its surviving drives."),
-        "resume": LazyCommand(".metadata.resume:resume", "Resume the background work that a restore has paused."),
+        "resume": LazyCommand(
+            ".metadata.resume:resume", "Resume the background work that a restore or a move has paused."
+        ),
         "settings": LazyCommand(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": LazyCommand(
             ".settings.certificate:certificate", "Replace the TLS certificate that clients see."

@@ -6,7 +6,6 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 import trio
@@ -15,14 +14,13 @@ from api.core.data.buffers import BufferPool
 from api.core.data.chunks_in_use import report_chunks_in_use
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
-from api.core.data.space import PAUSE_POLL_S
 from api.core.data.writer import Writer
 from api.core.events.notifications.delivery import NotificationDelivery
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
 from api.core.operations.object_reads import ObjectReads
 from api.runtime.workers.states import WorkerStates
-from api.runtime.workers.worker import Worker, record_worker_paused, run_workers
+from api.runtime.workers.worker import Worker, run_workers
 from api.steward.backups import ScheduledBackups
 from api.steward.bucket_snapshots import SnapshotMaintenance
 from api.steward.cluster_keys import ReloadingSealer
@@ -41,6 +39,7 @@ from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
+from api.steward.pause import pausable, resume_harmless_copy
 from api.steward.removed_disks import report_removed_disks
 from api.steward.repair.reconciler import Reconciler
 from api.steward.replication.worker import replication_worker
@@ -60,6 +59,7 @@ from cluster.memory import memory_budget
 from cluster.process import notify_supervisor_ready
 from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.direct.reader import DirectReader
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient, TimedMetadata
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.slices import Share
@@ -132,11 +132,11 @@ async def run_steward(
     reports = InventoryReports(config, meta, keys.sealer, writer, reader)
     for_lease: list[Callable[[int], Worker]] = [
         partial(jobs_worker, config, meta, keys.sealer, reader.readability, reports.wake_if_due),
-        lambda epoch: _pause_worker_after_restore(reports.worker(epoch), nodes),
+        lambda epoch: pausable(reports.worker(epoch), nodes),
     ]
     for_share: list[Callable[[Share], Worker]] = [
-        lambda share: _pause_worker_after_restore(replication(share), nodes),
-        lambda share: _pause_worker_after_restore(rewriting(share), nodes),
+        lambda share: pausable(replication(share), nodes),
+        lambda share: pausable(rewriting(share), nodes),
     ]
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
@@ -147,10 +147,11 @@ async def run_steward(
         await nursery.start(writer.run)
         nursery.start_soon(reader.read_notifier.run)
         nursery.start_soon(report_chunks_in_use, nodes, reader.downloads.values(), writer.uncommitted)
+        nursery.start_soon(resume_harmless_copy, config, MetaCalls(meta, config.timings))
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(report_removed_disks, config, nodes)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
-        backups = _pause_worker_after_restore(ScheduledBackups(config, meta, nursery).worker(), nodes)
+        backups = pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started(meta)
         if watch_settings is not None:
@@ -205,15 +206,15 @@ async def run_maintenance_workers(
         workers = [
             down_disks.worker(epoch),
             zone_merging_worker(meta, nodes, timings),
-            _pause_worker_after_restore(orphans.worker(), nodes),
+            pausable(orphans.worker(), nodes),
             *reconciler.workers(epoch),
             conversion.worker(epoch),
-            _pause_worker_after_restore(expiration.worker(epoch), nodes),
-            _pause_worker_after_restore(subscriptions.worker(epoch), nodes),
+            pausable(expiration.worker(epoch), nodes),
+            pausable(subscriptions.worker(epoch), nodes),
             feed_trimming.worker(epoch),
-            _pause_worker_after_restore(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
-            _pause_worker_after_restore(garbage.worker(epoch), nodes, garbage.step_while_paused),
-            *([_pause_worker_after_restore(early.worker(epoch), nodes)] if has_relay else []),
+            pausable(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
+            pausable(garbage.worker(epoch), nodes, garbage.step_while_paused),
+            *([pausable(early.worker(epoch), nodes)] if has_relay else []),
             *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
@@ -224,7 +225,7 @@ async def run_maintenance_workers(
             nodes.polls.allows_skipping, nodes.workers.epoch = True, 0
 
     def share_workers(share: Share) -> list[Worker]:
-        scans = reconciler.share_worker(share), _pause_worker_after_restore(expiration.share_worker(share), nodes)
+        scans = reconciler.share_worker(share), pausable(expiration.share_worker(share), nodes)
         return [*scans, *(worker(share) for worker in for_share)]
 
     # The revision is sampled for garbage collection even without the lease, so that a new steward need not wait for
@@ -236,30 +237,11 @@ async def run_maintenance_workers(
         await nursery.start(deliveries.run)
         nursery.start_soon(
             run_workers,
-            [sampling, _pause_worker_after_restore(orphans.surplus_deletion_worker(), nodes)],
+            [sampling, pausable(orphans.surplus_deletion_worker(), nodes)],
             timings,
             nodes.workers,
         )
         await StewardLease(name, meta, timings, nodes.workers, time.time).hold(work, share_workers)
-
-
-def _pause_worker_after_restore(
-    worker: Worker, nodes: Nodes, while_paused: Callable[[], Awaitable[None]] | None = None
-) -> Worker:
-    """Wrap a worker so that it does nothing until a restored cluster is resumed. Use it for workers that contact other
-    systems or delete data.
-
-    While the cluster is paused, `while_paused` is called instead of the worker's step.
-    """
-
-    async def step() -> float:
-        is_paused = await nodes.space.is_paused()
-        record_worker_paused(is_paused=is_paused)
-        if is_paused and while_paused is not None:
-            await while_paused()
-        return PAUSE_POLL_S if is_paused else await worker.step()
-
-    return replace(worker, step=step)
 
 
 async def _sample_revision(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:

@@ -33,6 +33,7 @@ from metaraft.protocol.addresses import config_with_membership, load_cached_memb
 from metaraft.protocol.messages import Mended
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
+from metaraft.repair.copies import mark_server_if_copied
 from metaraft.repair.diagnosis import (
     NON_DAMAGE_ERRNOS,
     JournalDiagnosis,
@@ -53,6 +54,7 @@ from metaraft.storage.stamp import (
     hash_small_database,
     read_inode_id,
     read_stamp,
+    read_volume_id,
     write_stamp,
 )
 
@@ -85,6 +87,7 @@ def repair_files_before_start(config: Config, node: MemberConfig) -> Iterator[No
     folder, is_alone = config.path(node.directory), has_single_member(config)
     with ExitStack() as held:
         if _has_member_files(folder):
+            mark_server_if_copied(config, folder)
             if not is_alone:
                 _acquire_host_lock(config, folder, held)
             # These errors are suppressed because the member reports them itself when it opens its files.
@@ -98,7 +101,8 @@ def record_member_start(folder: Path) -> Mended | None:
     last repair, if any."""
     stamp = read_stamp(folder)
     with suppress(OSError):
-        write_stamp(folder, replace(stamp, inode=read_inode_id(database_file_path(folder)), stop=None))
+        inode = read_inode_id(database_file_path(folder))
+        write_stamp(folder, replace(stamp, inode=inode, volume=read_volume_id(folder), stop=None))
     return stamp.mended
 
 

@@ -18,6 +18,7 @@ from cluster.limits import MIB
 from metaraft.protocol.messages import Mended
 from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE
+from metaraft.storage.filesystem import file_system_type
 
 FILE = "stamp"
 
@@ -55,10 +56,15 @@ class Stamp(msgspec.Struct, frozen=True):
     damage: str = ""
     restarts_s: tuple[float, ...] = ()
     mended: Mended | None = None
+    volume: int = 0
 
     def was_database_replaced(self, folder: Path) -> bool:
         """Return whether the database file was replaced, for example by a copy, since the member last used it."""
         return bool(self.inode) and read_inode_id(database_file_path(folder)) not in ("", self.inode)
+
+    def is_in_other_volume(self, folder: Path) -> bool:
+        """Return whether the folder is in a snapshot or clone of its btrfs or ZFS volume, which keeps the inodes."""
+        return bool(self.volume) and read_volume_id(folder) not in (0, self.volume)
 
 
 def database_file_path(folder: Path) -> Path:
@@ -96,6 +102,13 @@ def read_inode_id(file: Path) -> str:
     with suppress(OSError):
         return f"{file.stat().st_ino}.{statx_buffer.raw[_BTIME].hex()}"
     return ""
+
+
+def read_volume_id(folder: Path) -> int:
+    """Return the id of a folder's btrfs subvolume or ZFS dataset, or 0. Other ids may change at each mount."""
+    with suppress(OSError):
+        return os.statvfs(folder).f_fsid if file_system_type(folder) in ("btrfs", "zfs") else 0
+    return 0
 
 
 def hash_small_database(file: Path, used_bytes: int) -> bytes:

@@ -1,6 +1,7 @@
 """The remedies for background work that hangs or fails."""
 
 import dataclasses
+import shutil
 import time
 
 from api.core.data.nodes import Nodes
@@ -165,6 +166,22 @@ def test_a_token_for_vault_ends_soon(site):
     usual, problems.KeyHealthChecker.check_keys = problems.KeyHealthChecker.check_keys, find
     assert "renew it" in site.follow()
     problems.KeyHealthChecker.check_keys = usual
+
+
+@repairs("pause", "runs on a copy of its folders", "resume")
+def test_a_moved_server_sends_its_events_once_it_is_resumed(site):
+    site.start()
+    hook = notify(site, 503)
+    with site.stopped():
+        shutil.copytree((member := site.folder / "meta-1").rename(site.folder / "old"), member)
+        shutil.rmtree(site.folder / "old")
+        posted = []
+        hook.respond = lambda one: posted.append(one) or 200
+    site.problem()
+    time.sleep(120)
+    assert not posted
+    site.follow("--yes")
+    wait(lambda: len(posted) >= 20)
 
 
 def notify(site, status, *options):

@@ -1,4 +1,4 @@
-"""`trilith resume`: starts the work that is paused in a restored cluster."""
+"""`trilith resume`: starts the work that is paused in a restored or copied cluster."""
 
 from functools import partial
 
@@ -19,11 +19,11 @@ from api.operator.status.report import join_names
 @json_option
 @dir_option()
 def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | None) -> None:
-    """Resume the background work that is paused after a restore or a recovery.
+    """Resume the background work that is paused after a restore, a recovery or a move.
 
     Until then, the cluster sends nothing to its targets and deletes nothing from its disks. The command first shows
-    what will start. Do not resume a cluster that you restored as a test, because it has the same targets as the real
-    cluster.
+    what will start. Do not resume a cluster that you restored or copied as a test, because it has the same targets as
+    the real cluster.
     """
     config = load_cluster_config(directory)
     found = run_with_admin(config, partial(plan_cluster_resume, checks=not force))

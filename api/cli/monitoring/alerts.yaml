@@ -188,7 +188,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: Replication, backups and garbage collection are paused in this restored cluster. Run `trilith resume`, unless this is a test restore.
+          summary: Replication, backups and garbage collection are paused in this restored or copied cluster. Run `trilith resume`, unless this is a test.
           runbook_url: docs/restore.md#resume
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0

@@ -32,6 +32,7 @@ from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.local.copied import is_marked_as_copy
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
 from cluster.local.sections import lock_file_for_change
@@ -207,7 +208,7 @@ def _store_previous_keys_in_backups(config: Config) -> None:
     ).space.paused
     # A cluster whose background work is paused after a restore may be a test restore, which must not write to the real
     # cluster's backups.
-    for record in () if is_paused else found.records:
+    for record in () if is_paused or is_marked_as_copy(config) else found.records:
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
                 with open_destination(record.destination, Path(config.home), config) as destination:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError
+from cluster.local.copied import is_marked_as_copy
 from cluster.local.standby import is_standby
 from cluster.ports import routable_host_of
 from metaraft.protocol.client import Metadata
@@ -61,6 +62,7 @@ class SpaceView:
 
     def __init__(self, meta: Metadata, config: Config) -> None:
         self._meta = meta
+        self._config = config
         self._timings = config.timings
         self._info: SpaceInfo | None = None
         self._disks_version = 0
@@ -97,6 +99,8 @@ class SpaceView:
             info = found.space
             if self._info is not None and 0 < found.disks_version == self._disks_version:
                 info = replace(info, disks=self._info.disks)
+            if (self._info is None or self._info.paused) and is_marked_as_copy(self._config):
+                info = replace(info, paused=True)
             self._info, self._disks_version, self._read_at = info, found.disks_version, began
             if not self.is_standby:
                 self.why_not_primary = info.fenced_by and "a standby has replaced this site, which serves no clients"
@@ -119,7 +123,7 @@ class SpaceView:
         return is_restored or bool(self.why_not_primary)
 
     async def wait_until_cluster_resumed(self) -> None:
-        """Wait until the cluster is known not to be paused. A cluster that was restored from a backup is paused until
+        """Wait until the cluster is known not to be paused. A cluster that was restored or copied is paused until
         `trilith resume`."""
         while True:
             with suppress(TrilithError):

@@ -1,40 +1,21 @@
-"""Resumes a cluster that is paused after a restore.
+"""Resumes a cluster that is paused after a restore, or because it runs on a copy of its folders.
 
 A paused cluster sends nothing to other systems automatically, and deletes no file on a disk. The disks therefore still
 have the files that a newer state of the metadata references. To the restored cluster, those files are orphans.
 """
 
-from urllib.parse import urlsplit
-
-import msgspec
-
-from api.core.events.notifications.lag import group_subscriptions_by_target
-from api.core.feed.watch import read_feeds
-from api.core.operations.replication.states import read_replication_progress, replication_link_states
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.check.consistency import check_consistency
 from api.steward.orphans import PAGE_CHUNKS
+from api.steward.pause import PausedWork, list_outgoing_work
+from cluster.local.copied import remove_copy_mark
 from cluster.text import plural
 from metaraft.protocol.commands.steward import ResumeCluster
-from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.chunks import FindOrphans
 from metaraft.protocol.queries.inventory import ListInventories
 from metaraft.protocol.queries.rewrites import ListRewrites
-from metaraft.protocol.queries.targets import ListTargets
-
-
-class PausedWork(msgspec.Struct, frozen=True):
-    """Background work that is paused after a restore and starts when the cluster is resumed, for some `buckets` or for
-    the whole cluster.
-
-    `target` is the external system that the work sends data to, if any.
-    """
-
-    kind: str
-    buckets: tuple[str, ...] = ()
-    target: str = ""
 
 
 class ResumePlan(Plan, frozen=True, kw_only=True):
@@ -48,7 +29,7 @@ async def plan_cluster_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     have lost their content."""
     if not (await admin.read_space()).paused:
         return ResumePlan()
-    work = (*await _list_paused_outbound_work(admin), *await _list_paused_internal_work(admin))
+    work = (*await list_outgoing_work(admin.meta, admin.config), *await _list_paused_internal_work(admin))
     found = await check_consistency(admin) if checks else None
     if found is None or not (found.objects_missing or (found.missing and found.untraced)):
         return ResumePlan(work=work)
@@ -76,36 +57,7 @@ async def resume_paused_cluster(admin: Admin, plan: ResumePlan) -> None:
     """Resume the paused cluster. Raises Refused (ObjectsLost) if the plan found that resuming could lose data."""
     plan.raise_if_risky()
     await admin.meta.commit(ResumeCluster())
-
-
-async def _list_paused_outbound_work(admin: Admin) -> list[PausedWork]:
-    """List the paused work that sends data to other systems."""
-    meta, work = admin.meta, []
-    links, subscribed = (
-        replication_link_states(await read_replication_progress(meta)),
-        group_subscriptions_by_target(await read_feeds(meta)),
-    )
-    addresses = {}
-    for target in (await meta.read(ListTargets())).targets:
-        addresses[target.name] = f"{_server_url(target.url)}/{target.bucket}".rstrip("/")
-        named = f"{target.name} ({addresses[target.name]})"
-        if buckets := tuple(link.bucket for link in links if link.target == target.name):
-            work.append(PausedWork("replication", buckets, named))
-        if buckets := tuple(feed.bucket for feed, _ in subscribed.get(target.name, ())):
-            work.append(PausedWork("notifications", buckets, named))
-    for record in (await meta.read(ListBackups())).records:
-        if record.schedule is not None:
-            address = addresses.get(record.destination.removeprefix("target:").partition("/")[0])
-            work.append(PausedWork("scheduled backups", (), record.destination + (f" ({address})" if address else "")))
-    if admin.config.audit.enabled and admin.config.audit.webhook:
-        work.append(PausedWork("audit log", (), _server_url(admin.config.audit.webhook)))
-    return work
-
-
-def _server_url(url: str) -> str:
-    """Return the scheme, host and port of a URL, without its credentials and its path, which may be secret too."""
-    parts = urlsplit(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+    remove_copy_mark(admin.config)
 
 
 async def _list_paused_internal_work(admin: Admin) -> list[PausedWork]:
