@@ -370,7 +370,8 @@ def _replication_lines(
         if link.left_out:
             lines.append(
                 "  versions with SSE-C are never replicated, and versions with SSE-KMS only if an administrator has "
-                "set the rules"
+                "set the rules; if the key got a later write at the target first, "
+                f"`trilith replication verify {shlex.quote(bucket)} --repair` sends the version"
             )
         lines += (f"  {one.key} ({one.version_id}): {one.error}" for one in failures if one.target == link.target)
         if link.verification is not None:

@@ -49,12 +49,12 @@ _REPLICATION: tuple[MetricDefinition[LinkState], ...] = (
     ),
     (
         "trilith_replication_unsendable_versions_total",
-        "Versions that were not replicated because of their encryption.",
+        "Versions that were not replicated because of their encryption or a conflict.",
         lambda one: one.unsendable,
     ),
     (
         "trilith_replication_left_out_versions",
-        "Existing versions that were not replicated because of their encryption.",
+        "Existing versions that were not replicated because of their encryption or a conflict.",
         lambda one: one.left_out,
     ),
     ("trilith_replication_verifying", "Whether a verification is in progress.", lambda one: one.is_verifying),

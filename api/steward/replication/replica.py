@@ -24,7 +24,7 @@ from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
 from metaraft.protocol.model import DeleteMarker, VersionSelector
 from metaraft.protocol.originals import revision_from_version_id
-from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.queries.objects import ListVersions, ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
 _PAGES_MAX = 100
@@ -160,29 +160,22 @@ class Replica:
         is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
         return origin is not None and is_comparable and origin.is_newer_than(self.origin)
 
-    async def would_destroy_newer_object(self, current: Message) -> bool:
-        """Return whether a write would destroy an object at the target that was written after the backup this cluster
-        was restored from.
+    async def would_destroy_only_copy(self, current: Message) -> bool:
+        """Return whether a write would destroy an object at the target that this cluster does not have.
 
-        An object without the header that identifies a source version is assumed to be such an object, unless it is
-        older than the version or has the same content.
+        Such an object was written by a client there, by another source, or by this cluster after the backup from which
+        it was restored.
         """
-        if (origin := self._parse_origin_header(current)) is None:
-            is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
-            is_newer = self._is_from_backup and is_other and self._may_be_newer_at_target(current)
-        else:
-            sources = (
-                self._source_id(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
-            )
-            is_newer = origin.source in sources
-        return (
-            is_newer
-            and self.delivery.purpose != "overwrite"
-            and not await is_versioning_enabled(self._remote, default=False)
-        )
+        if self.delivery.purpose == "overwrite" or self._is_own_replica(current):
+            return False
+        if await self._remote.is_versioning_enabled(default=False):
+            return False
+        here = await self._cluster.meta.read(ListVersions(self.found.bucket.name, self.key))
+        there = self.key, current.get("etag", "").strip('"'), current.get("content-length")
+        return all((one.key, one.etag, str(one.size)) != there for one in here.versions)
 
     async def target_has_newer_object(self, current: Message | None) -> bool:
-        """Return whether the target's current object is newer than all versions of the key in this cluster."""
+        """Return whether the target's current object is newer than all versions of the key here, or the only copy."""
         newest = None if current is None else await self.replica_of_newest_version()
         if current is None or newest is None or newest.matches_target_object(current):
             return False
@@ -191,7 +184,7 @@ class Replica:
         return (
             is_clients
             or (origin is not None and origin.is_newer_than(newest.origin))
-            or await newest.would_destroy_newer_object(current)
+            or await newest.would_destroy_only_copy(current)
         )
 
     async def replica_of_newest_version(self) -> Replica | None:
@@ -207,7 +200,7 @@ class Replica:
                 self.delivery.version_id != NULL_VERSION_ID
                 or (self.found.version.null and self._remote.keeps_source_ids_and_dates)
             )
-            and await is_versioning_enabled(self._remote, default=bool(self.delivery.version_id))
+            and await self._remote.is_versioning_enabled(default=bool(self.delivery.version_id))
         )
 
     async def is_source_unchanged(self) -> bool:
@@ -218,6 +211,14 @@ class Replica:
             self.found.bucket.name, self.key, VersionSelector(None if version.null else version.revision)
         )
         return again is not None and (again.version, again.current) == (version, self.found.current)
+
+    def _is_own_replica(self, target_headers: Message) -> bool:
+        """Return whether an object at the target is the replica of a version that this cluster has had."""
+        origin = self._parse_origin_header(target_headers)
+        return origin is not None and origin.source in (
+            self._source_id(self._cluster.cluster_id),
+            *(self._source_id(one.cluster_id) for one in self._cluster.ancestors if origin.revision <= one.revision),
+        )
 
     def _may_be_newer_at_target(self, target_headers: Message) -> bool:
         """Return whether an object at the target that lacks the header identifying its source version may be newer than
@@ -244,16 +245,6 @@ class Replica:
         """
         bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
         return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
-
-
-async def is_versioning_enabled(remote: RemoteTarget, *, default: bool) -> bool:
-    """Return whether the target's bucket has versioning enabled, or `default` if the access key may not read that
-    setting."""
-    try:
-        found = await remote.run(lambda client: client.get_xml(s3_path(remote.target.bucket), {"versioning": ""}))
-    except Refused as error:
-        return default and http_status_of(error) == "403"
-    return found.value("Status") == "Enabled"
 
 
 def version_id_from_headers(target_headers: Message) -> str:

@@ -127,7 +127,8 @@ class CachedFeatureTest:
 class RemoteTarget:
     """The async client for one replication target. Its methods raise the errors of `S3Client`.
 
-    `is_trilith` and `why_no_originals` are set by `probe`.
+    `is_trilith`, `why_no_originals` and `needs_no_guard` are set by `probe`. A Trilith with versioning needs no guard,
+    because it orders the replicas itself, and a write destroys nothing there.
 
     `unsupported_features` contains the optional S3 features that the target has refused. `confirmed_shapes` contains
     the combinations of content type and user metadata names that the target is known to preserve. `has_trial_leftovers`
@@ -147,7 +148,7 @@ class RemoteTarget:
         # Separate connection permits for clients' new writes, so that they do not wait behind the copy of existing
         # versions.
         self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
-        self.is_trilith = False
+        self.is_trilith = self.needs_no_guard = False
         self.why_no_originals = why_version_ids_cannot_be_kept(None)
         self.part_slots = trio.Semaphore(PARALLEL_PARTS_MAX)
         self.unsupported_features: set[Hashable] = set()
@@ -197,6 +198,18 @@ class RemoteTarget:
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
         self.why_no_originals = why_version_ids_cannot_be_kept(response.get(KEEPS_ORIGINALS))
+        self.needs_no_guard = False
+        with suppress(Unavailable):
+            self.needs_no_guard = self.is_trilith and await self.is_versioning_enabled(default=False)
+
+    async def is_versioning_enabled(self, *, default: bool) -> bool:
+        """Return whether the target's bucket has versioning enabled, or `default` if the access key may not read that
+        setting."""
+        try:
+            found = await self.run(lambda client: client.get_xml(s3_path(self.target.bucket), {"versioning": ""}))
+        except Refused as error:
+            return default and http_status_of(error) == "403"
+        return found.value("Status") == "Enabled"
 
     @property
     def keeps_source_ids_and_dates(self) -> bool:

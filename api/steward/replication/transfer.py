@@ -62,6 +62,11 @@ _CONFIRMED_SHAPES_MAX = 1000
 """The maximum number of combinations of content type and user metadata names that are remembered as preserved by a
 target."""
 
+_ONLY_COPY_MESSAGE = (
+    "the target has the only copy of another object under this key, and its bucket is not known to have versioning; "
+    "enable versioning there, or replace that object with `trilith replication verify --repair --overwrite`"
+)
+
 
 class Transfer:
     """One attempt to create or update the `replica` of a version at the target.
@@ -114,7 +119,8 @@ class Transfer:
             return await self._update_existing_replica()
         if (created := await self._maybe_write_without_head()) is not None:
             return created
-        needs_head = not self._is_trilith or self._version.size > _HEAD_FIRST_ABOVE_BYTES or self._replica.was_restored
+        is_large = self._version.size > _HEAD_FIRST_ABOVE_BYTES
+        needs_head = not self._remote.needs_no_guard or is_large or self._replica.was_restored
         current = await self._replica.head() if needs_head else None
         self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
         if needs_head and (settled := await self._final_state_if_no_write_needed(current)) is not None:
@@ -123,10 +129,8 @@ class Transfer:
             written = await self._writer.write(self._replica, current)
         except Refused as error:
             if error.code == "ReplicaSuperseded":
-                return (
-                    await self._final_state_if_no_write_needed(await self._replica.head())
-                    or await self._abort_as_superseded()
-                )
+                settled = await self._final_state_if_no_write_needed(await self._replica.head())
+                return settled or await self._settle_conflict()
             if http_status_of(error) == "412":
                 raise Unavailable("TargetChanged", "the object at the target was changed concurrently") from error
             raise
@@ -172,10 +176,16 @@ class Transfer:
             return await self._update_tags_and_lock(version_id_from_headers(current), current)
         if self._replica.is_superseded_by(current) or await self._replica.head_original_at_target() is not None:
             return await self._abort_as_superseded()
-        if await self._replica.would_destroy_newer_object(current):
-            message = "the target has the only copy of an object that is newer than this cluster's backup"
-            raise Refused("NewerReplica", f"{message}; `trilith replication verify --repair --overwrite` replaces it")
+        if await self._replica.would_destroy_only_copy(current):
+            raise Refused("NewerReplica", _ONLY_COPY_MESSAGE)
         return None
+
+    async def _settle_conflict(self) -> Delivery:
+        """Return the state of a version that the target has refused, because the key got a later write there."""
+        superseded = await self._abort_as_superseded()
+        if self._replica.is_marker or await self._replica.find() or await self._replica.search_versions():
+            return superseded
+        return replace(superseded, state="failed")
 
     async def _abort_as_superseded(self) -> Delivery:
         await self._writer.abort_multipart_upload()

@@ -97,15 +97,16 @@ class ReplicaWriter:
         and the errors of the target and of reading the version.
         """
         remote, version, origin = self.remote, self.found.version, replica.origin
+        guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
         if remote.is_trilith:
-            guard = marks = {REPLICA: format_version_origin(origin)}
+            marks = {REPLICA: format_version_origin(origin)}
+            guard = marks if remote.needs_no_guard else marks | guard
             if remote.keeps_source_ids_and_dates:
                 is_sent_again = replica.delivery.origin is not None
-                guard = marks | original_attributes_header(
+                guard = guard | original_attributes_header(
                     OriginalAttributes(version_id_of(version), version.created_ms, version.etag, is_sent_again)
                 )
         else:
-            guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
             marks = {ORIGIN_METADATA_HEADER: format_version_origin(origin)} if origin_header_fits(version) else {}
         if isinstance(version.body, DeleteMarker):
             response = await self._send_conditional_request(

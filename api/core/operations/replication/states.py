@@ -39,9 +39,10 @@ class LinkState(msgspec.Struct, frozen=True):
 
     `waiting` versions with a total of `waiting_bytes` have not reached the target yet, and the oldest has waited for
     `lag_s` seconds. `failed` of them have failed and will be retried. More may be found while `searching` for existing
-    versions is true. `unsendable` versions could not be sent because of their encryption, and `left_out` of them still
-    exist without a replica. `error` explains why the target cannot be used. While `checking` is true, `error` and
-    `failed` may be outdated. While `disabled` is true, no rule sends new versions to the target.
+    versions is true. `unsendable` versions could not be sent because of their encryption or of a later write at the
+    target, and `left_out` of them still exist without a replica. `error` explains why the target cannot be used. While
+    `checking` is true, `error` and `failed` may be outdated. While `disabled` is true, no rule sends new versions to
+    the target.
     """
 
     bucket: str
@@ -82,7 +83,7 @@ class LinkState(msgspec.Struct, frozen=True):
         if self.disabled:
             phrases.append("all rules are disabled")
         if self.left_out:
-            phrases.append(f"{plural(self.left_out, 'encrypted version')} left out")
+            phrases.append(f"{plural(self.left_out, 'version')} left out")
         if self.verification is not None and self.verification.running:
             cause = self.verification.cause and f" because {self.verification.cause}"
             phrases.append(f"verifying{cause}, {self.verification.checked:,} compared")

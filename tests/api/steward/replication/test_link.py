@@ -21,7 +21,7 @@ async def test_the_wait_fails_without_a_rule_and_while_a_version_is_left_out():
         assert "is not replicated" in await near.wait(code=1)
         await near.replicate()
         secret = await near.put("k", b"secret", **CUSTOMER)
-        assert "data -> far: 1 encrypted version left out;" in await near.wait(code=1)
+        assert "data -> far: 1 version left out;" in await near.wait(code=1)
         await near.ok("DELETE", f"/data/k?versionId={secret}")
         assert "up to date" in await near.wait()
 

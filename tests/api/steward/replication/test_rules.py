@@ -193,5 +193,5 @@ async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
         )
         await near.ok("PUT", "/anns/withheld", b"4", {"x-amz-server-side-encryption": "aws:kms"})
         verified = await trilith("replication", "verify", "anns", "--repair", code=1)
-        assert "1 encrypted version left out" in verified.stdout
+        assert "1 version left out" in verified.stdout
         assert await far.body("withheld") is None

@@ -173,6 +173,42 @@ async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_wi
         assert [len(here[key]) for key in here] == [2, 1, 1]
         assert {key: etags[:1] for key, etags in here.items()} == there
         assert ((await near.link())["sent"], (await far.link())["sent"]) == (1, 2)
+        assert "1 version left out" in await near.wait(code=1)
+        await far.wait()
+        assert await near.verify("--repair") == []
+        await far.caught_up()
+        assert {*(await far.history())["both"]} == {*here["both"]}
+        assert await near.body("both") == await far.body("both") == far.url.encode()
+        await near.wait()
+
+
+@BOTH
+async def test_a_target_without_versioning_keeps_the_objects_that_only_it_has(foreign):
+    async with two_sites(foreign=foreign, bucket="flat") as (near, far):
+
+        async def at_target():
+            responses = [await far.s3("GET", f"/flat/{key}") for key in ("older", "deleted", "seeded", "newer")]
+            return [one.body if one.status == 200 else None for one in responses]
+
+        await far.ok("PUT", "/flat")
+        for key in ("older", "deleted", "seeded"):
+            await far.ok("PUT", f"/flat/{key}", b"theirs")
+        written = await far.clock()
+        await until(near.clock, lambda date: date > written)
+        await near.replicate()
+        await near.put("newer", b"first")
+        await near.caught_up()
+        await far.ok("PUT", "/flat/newer", b"theirs")
+        await near.put("seeded", b"theirs")
+        await near.ok("DELETE", "/data/deleted")
+        for key in ("older", "seeded", "newer"):
+            await near.put(key, b"ours")
+        await until(near.link, lambda link: link["waiting"] == link["failed"] == 3)
+        assert "the only copy" in await near.wait(code=1)
+        await near.verify("--repair", code=1)
+        assert await at_target() == [b"theirs", b"theirs", b"ours", b"theirs"]
+        assert await near.verify("--repair", "--overwrite") == []
+        assert await at_target() == [b"ours", None, b"ours", b"ours"]
 
 
 @BOTH

@@ -105,7 +105,7 @@ export function Replication({ bucket }) {
             <p><strong>To ${link.target}</strong>: ${describeLag(link)} <small class="muted">${formatCount(link.sent)} sent</small></p>
             ${link.error && html`<p class="problem"><${Icon} name="alert" /> The target cannot be used: ${link.error}</p>`}
             ${link.failed > 0 && html`<${Failures} path=${path} link=${link} />`}
-            ${link.left_out > 0 && html`<p class="problem"><${Icon} name="alert" /> Skipped: ${plural(link.left_out, "version")}. Versions encrypted with SSE-C are never replicated. Versions encrypted with SSE-KMS are replicated only by rules that an administrator created.</p>`}
+            ${link.left_out > 0 && html`<p class="problem"><${Icon} name="alert" /> Skipped: ${plural(link.left_out, "version")}. Versions encrypted with SSE-C are never replicated. Versions encrypted with SSE-KMS are replicated only by rules that an administrator created. If the key got a later write at the target first, a verification with repair sends the version.</p>`}
             <${Verification} path=${verification} link=${link} onVerify=${() => setVerifying(link.target)} onCancel=${() => setStopping(link.target)} />
             ${config.Rules.filter((rule) => targetOf(rule) === link.target).map((rule) => html`
               <div class="inline" key=${rule.ID}>
