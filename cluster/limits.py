@@ -220,7 +220,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     # How long unreferenced chunks are kept while a disk is nearly full, instead of horizon_s. Writers renew the garbage
     # collection protection of their uncommitted chunks 4 times within this period.
     horizon_full_s: float = 180.0
-    upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
+    upload_abandoned_s: float = 604800.0  # idle time after which an upload without a lifecycle rule is aborted
     lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days
     feed_retention_s: float = 604800.0  # changes are kept for 7 days, and longer if a target has not received them
     # How long replica acknowledgements that arrive after an object's commit are collected into one batch.

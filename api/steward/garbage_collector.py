@@ -61,15 +61,16 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.clock import Clock
 from metaraft.protocol.commands.backups import ReportBackup
 from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, mark_garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
-from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.model import PartHead, SpaceInfo
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
 from metaraft.protocol.queries.standbys import ListStandbys
-from metaraft.protocol.queries.uploads import ListStaleUploads
+from metaraft.protocol.queries.uploads import ListParts, ListStaleUploads
 from metaraft.protocol.standbys import holding_reports
 
 REFERENCES_PER_COMMAND = 200
@@ -257,8 +258,8 @@ class GarbageCollector:
     async def _abort_abandoned_uploads(self, epoch: int, tally: GarbageRoundCounts) -> None:
         """Abort abandoned multipart uploads.
 
-        An upload's age counts from its creation, not from its last part, as with AbortIncompleteMultipartUpload in S3.
-        An upload to which such a lifecycle rule applies is left to `api.steward.lifecycle`, however old it is.
+        An upload is abandoned if it has received no part for `upload_abandoned_s`. An upload to which a lifecycle rule
+        applies is left to `api.steward.lifecycle`, however old it is.
         """
         clock = (await self._meta.read(GetSpace())).space.clock
         state_ms = self._meta.client.state_time_ms
@@ -269,16 +270,21 @@ class GarbageCollector:
         async for found in self._meta.pages(ListStaleUploads(made_before_ms), throttled):
             for bucket, key, upload_id in found.uploads:
                 async with throttled():
-                    tally.uploads += await self._abort_upload(
-                        AbortUpload(bucket, key, upload_id, made_before_ms, epoch)
-                    )
+                    command = AbortUpload(bucket, key, upload_id, made_before_ms, epoch)
+                    tally.uploads += await self._abort_upload(command, partial(_is_recent, clock, made_before_ms))
 
-    async def _abort_upload(self, command: AbortUpload) -> bool:
+    async def _abort_upload(self, command: AbortUpload, is_recent: Callable[[PartHead], bool]) -> bool:
         try:
             lifecycle = (await self._meta.read(GetBucket(command.bucket))).bucket.lifecycle
             rules = await self._rules.get(self._meta.read, command.bucket, lifecycle)
             if rules is not None and rules.upload_expiration(command.key, 0) is not None:
                 return False
+            after: int | None = 0
+            while after is not None:
+                page = await self._meta.read(ListParts(command.bucket, command.key, command.upload_id, after))
+                if any(map(is_recent, page.parts)):
+                    return False
+                after = page.parts[-1].number if page.more else None
             await self._meta.commit(msgspec.structs.replace(command, lifecycle=lifecycle))
         except (Refused, Corrupt) as error:
             # The upload was completed or aborted in the meantime, or the bucket's lifecycle rules are new or
@@ -433,3 +439,8 @@ class GarbageCollector:
             await throttle.pause_after_step(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)
             await round_.wait_until(lambda: queues.needs_more_garbage(disks))
         return page.cursor
+
+
+def _is_recent(clock: Clock | None, since_ms: int, part: PartHead) -> bool:
+    """Return whether a part was uploaded at or after a time of the expiry clock, even if its date is wrong."""
+    return part.created_ms - (clock.lead_of_date_ms(part.created_ms) if clock else 0) >= since_ms

@@ -152,7 +152,7 @@ SETTING_GROUPS: dict[str, dict[str, CommonSetting]] = {
         "timings.upload_abandoned_s": CommonSetting(
             "Unfinished uploads",
             "duration",
-            "age at which an unfinished multipart upload is aborted, unless a lifecycle rule applies to it",
+            "time without a new part after which a multipart upload is aborted, unless a lifecycle rule applies to it",
             minimum=3600,
         ),
     },

@@ -286,6 +286,19 @@ async def test_an_abandoned_upload_is_aborted_and_a_younger_one_kept(tmp_path: P
         assert len(replicas(o)) == 1
 
 
+async def test_an_old_upload_is_kept_while_it_still_receives_parts(tmp_path: Path) -> None:
+    async with steward(tmp_path) as (o, s):
+        upload = await o.begin("slow")
+        for number in (2, 1):
+            o.meta.state.now_ms += 6 * 24 * HOUR_MS
+            await o.part(upload, number, random_bytes(DATA_BYTES))
+        await settled(o)
+        o.meta.state.now_ms += 6 * 24 * HOUR_MS
+        assert (await s.round()).uploads == 0
+        o.meta.state.now_ms += 2 * 24 * HOUR_MS
+        assert (await s.round()).uploads == 1
+
+
 async def test_an_upload_that_is_completed_in_time_is_not_aborted(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         upload = await o.begin("a")
