@@ -299,6 +299,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
         assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: the Vault key 'pay' does not")
         assert (await get(keyed.root, "pay"), await get(keyed.root, "other")) == (UNUSABLE, "")
         refused(await cluster.get("/objects/pay"), 409, "NamedKeyUnusable")
+        assert await put(keyed.root, "meanwhile", under("pay")) == (UNAVAILABLE if loss == "deleted" else UNUSABLE)
         code, output = await keyed.check()
         assert (code, "default/pay version null: cannot be decrypted: the Vault key" in output) == (8, True), output
         assert ("default/newer" in output) != loss.startswith("disabled")

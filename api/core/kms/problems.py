@@ -39,9 +39,9 @@ _PARALLEL, _START_WINDOW_S = 8, 1.0
 in the next status request."""
 
 _RESTORE_KEY_ADVICE = (
-    "if the Vault key was deleted or recreated, restore it in Vault, but first download the objects that were written "
-    "with the recreated key; otherwise lower its min_decryption_version. Alternatively, delete the objects that "
-    "`trilith check --read` lists, create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
+    "if the Vault key was deleted or recreated, restore it in Vault; otherwise lower its min_decryption_version. "
+    "Alternatively, delete the objects that `trilith check --read` lists, create the key in Vault if it is missing, "
+    "and run `trilith kms rotate NAME`"
 )
 
 

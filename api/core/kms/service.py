@@ -2,8 +2,8 @@
 
 A named key is cached with the version of the access rules (the access revision) at which it was read, like any access
 rule (`api.core.access.authorization_state`). So using a key that is stored in the cluster needs no query, and a change
-of the key still applies from the next read or commit on. A key in Vault costs one call to Vault for each wrap and
-unwrap, and nothing that Vault has decrypted is cached.
+of the key still applies from the next read or commit on. A key in Vault costs two calls to Vault for each wrap and
+one for each unwrap, and nothing that Vault has decrypted is cached.
 """
 
 import hashlib
@@ -30,7 +30,7 @@ from api.core.kms.material import (
 from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE, key_name, no_such_key
 from api.core.kms.permissions import NamedKeyUse, decide_key_use
 from api.core.kms.vault import Vault
-from api.core.kms.vault_state import cluster_login_lock
+from api.core.kms.vault_state import cluster_login_lock, read_shared_state
 from cluster.errors import Corrupt, Refused
 from cluster.log import get_logger
 from cluster.sealing import Sealer
@@ -184,6 +184,9 @@ class KeyService:
         else:
             vault = await self.vault_client(key.name, key.vault)
             sealed = await vault.encrypt(key.vault, plain + hashlib.sha256(associated).digest())
+            # A key that was recreated in Vault encrypts too, but restoring the old key would lose its objects.
+            if sample := dict(read_shared_state(self.sealer, key).samples).get(version.number):
+                await _require_same_vault_key(vault, key.name, key.vault, sample)
         return WrappedKey(sealed, key.name, key.key_id, version.number)
 
     async def _unseal(self, known: _CachedNamedKey, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
@@ -289,6 +292,17 @@ def verify_associated_data(plain: bytes, associated: bytes) -> bytes:
     if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
         raise Corrupt("BadSeal", "the object's key was wrapped for a different encryption mode or encryption context")
     return plain[:KEY_BYTES]
+
+
+async def _require_same_vault_key(vault: Vault, name: str, key: VaultKey, sample: bytes) -> None:
+    """Check that Vault still decrypts an earlier ciphertext. Raises Refused (NamedKeyUnusable) otherwise."""
+    try:
+        await vault.decrypt(key, sample)
+    except Refused as error:
+        advice = (
+            f"restore the key in Vault, or run `trilith kms rotate {name}` to write with the key that Vault has now"
+        )
+        raise Refused(error.code, f"{error.message}; {advice}") from error
 
 
 def _key_removed_error(name: str) -> Refused:
