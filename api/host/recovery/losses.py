@@ -11,8 +11,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import msgspec
+
 from api.client.progress import escape_for_terminal
 from api.core.access.principal import account_id
+from api.core.operations.lifecycle.configuration import Configuration
 from api.host.recovery.surviving_files import SurvivingFiles
 from chunkd.store.contents import list_replicas
 from cluster.config import Config
@@ -107,11 +110,24 @@ def _describe_blocked_access(one: BlockedFinding, folder: Path, root: str) -> st
         version = version_id(one.revision, null=False, stored_id="")
         command = _format_command(folder, "cp", f"s3://{one.name}", f"s3://{one.previous}", "--version-id", version)
         return f"set aside: {one.name}, because {one.reason}. If it is the right object, copy it back: {command}"
+    if one.kind == "lifecycle":
+        command = _format_command(folder, "lifecycle", "set", one.name, "FILE")
+        return (
+            f"removed: the lifecycle rules of the bucket {one.name}, because {one.reason}. After a review of those, "
+            f"run {command} with the rules: {_lifecycle_rules_as_json(one.rules)}"
+        )
     policy = f". Its policy was: {one.previous.translate({9: ' ', 10: ' ', 13: ' '})}" if one.previous else ""
     return (
         f"closed: {one.kind} {one.name}, because {one.reason}. To open: "
         f"{_command_to_restore_access(one, folder, root)}{policy}"
     )
+
+
+def _lifecycle_rules_as_json(stored: bytes) -> str:
+    try:
+        return msgspec.json.encode(msgspec.msgpack.decode(stored, type=Configuration)).decode()
+    except msgspec.DecodeError:
+        return "they are unreadable"
 
 
 def _command_to_restore_access(one: BlockedFinding, folder: Path, root: str) -> str:

@@ -430,10 +430,7 @@ def steps_after_recovery(findings: RecoveryFindings) -> Iterator[str]:
         return f"    {trilith_executable()} {words} --dir {folder}"
 
     if findings.losses.counts:
-        yield (
-            "  Review what was lost, and reopen the access that was closed, before lifecycle rules expire hidden "
-            "versions:"
-        )
+        yield "  Review what was lost, and reopen the access that was closed:"
         yield f"    cat {shlex.quote(str(next_aside_folder(findings.found.folder) / LOSSES_FILE))}"
     if others := findings.other_hosts:
         options = "" if findings.shape.address else " --address ADDRESS"

@@ -165,6 +165,17 @@ def _repair_lifecycle(rows: SalvageDatabase, counters: Counters, bucket: Bucket,
     return 0
 
 
+def remove_lifecycle_rules(rows: SalvageDatabase, bucket: Bucket, report: FindingReporter) -> Bucket:
+    """Remove and report the lifecycle rules of a bucket with hidden versions, which the rules would expire as deleted
+    ones. Returns the changed bucket."""
+    key = bucket_rows_prefix(bucket, Kind.LIFECYCLE_RULES)
+    if (rules := rows.get(key)) is not None:
+        report(BlockedFinding("lifecycle", bucket.name, "they could expire its hidden objects", rules=rules))
+        rows.delete(key)
+        rows.delete(bucket_rows_prefix(bucket, Kind.LIFECYCLE_SCAN))
+    return replace(bucket, lifecycle=0)
+
+
 def _repair_change_feed(rows: SalvageDatabase, counters: Counters, bucket: Bucket, report: FindingReporter) -> bool:
     space, changes = bucket.space, bucket_rows_prefix(bucket, Kind.CHANGE)
     for one in feeds.subscriptions_of(rows, space, bucket.bucket_id):

@@ -34,15 +34,19 @@ class BlockedFinding(NamedTuple):
 
     For the kind `object`, the object is hidden by the delete marker with the `revision`. The kind `copy` is a possibly
     outdated version that was moved to a lost-and-found bucket, and `previous` is its original name. For the kind
-    `bucket`, `previous` is the bucket's previous policy.
+    `bucket`, `previous` is the bucket's previous policy. For the kind `lifecycle`, `rules` has the removed rules of
+    the bucket, as stored.
     """
 
-    kind: Literal["bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock"]
+    kind: Literal[
+        "bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock", "lifecycle"
+    ]
     name: str
     reason: str
     account: str = ""
     revision: int = 0
     previous: str = ""
+    rules: bytes = b""
 
 
 type FindingReporter = Callable[[LossFinding | BlockedFinding], None]

@@ -83,11 +83,12 @@ def remove_possibly_outdated_versions(
     return {one.bucket_id: one for one in aside.values()}
 
 
-def hide_outdated_versions(rows: SalvageDatabase, counters: Counters, bucket: Bucket, report: FindingReporter) -> None:
+def hide_outdated_versions(rows: SalvageDatabase, counters: Counters, bucket: Bucket, report: FindingReporter) -> bool:
     """Put a delete marker on each key that may have lost a newer version or delete marker, and rebuild the index of
-    null versions (NULL rows)."""
+    null versions (NULL rows). Return whether a version was hidden."""
     if bucket.versioning == "off":
-        return
+        return False
+    has_hidden = False
     for versions, group in groupby(
         rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.VERSION)), lambda row: row[0][:-REVISION_BYTES]
     ):
@@ -99,7 +100,7 @@ def hide_outdated_versions(rows: SalvageDatabase, counters: Counters, bucket: Bu
                 rows.store(
                     schema.version_key(versions, revision), new_delete_marker(bucket, revision, counters.state.date_ms)
                 )
-                name = f"{bucket.name}/{object_key_of(key)}"
+                name, has_hidden = f"{bucket.name}/{object_key_of(key)}", True
                 report(
                     BlockedFinding("object", name, "a newer version or a delete marker may be lost", revision=revision)
                 )
@@ -108,6 +109,7 @@ def hide_outdated_versions(rows: SalvageDatabase, counters: Counters, bucket: Bu
             elif version.null and not is_newest:
                 rows.store(kind_prefix(Kind.NULL) + versions[1:], version.revision)
             is_newest, has_null = False, has_null or version.null
+    return has_hidden
 
 
 def rebuild_imported_version_id_index(rows: SalvageDatabase) -> None:

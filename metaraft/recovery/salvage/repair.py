@@ -5,7 +5,12 @@ from cluster.feature_level import LEVEL
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.recovery.salvage.access import repair_access_rows
-from metaraft.recovery.salvage.buckets import bucket_rows_prefix, rebuild_buckets, repair_bucket_features
+from metaraft.recovery.salvage.buckets import (
+    bucket_rows_prefix,
+    rebuild_buckets,
+    remove_lifecycle_rules,
+    repair_bucket_features,
+)
 from metaraft.recovery.salvage.counts import recompute_counters
 from metaraft.recovery.salvage.draft import SalvageDatabase
 from metaraft.recovery.salvage.findings import (
@@ -84,8 +89,9 @@ def make_consistent(rows: SalvageDatabase, host: RecoveryHostInfo, report: Findi
         report(lost)
     repair_bucket_features(rows, counters, buckets, report)
     for number, bucket in buckets.items():
-        hide_outdated_versions(rows, counters, bucket, report)
-        buckets[number] = repair_snapshots(rows, counters, bucket, report)
+        if hide_outdated_versions(rows, counters, bucket, report):
+            buckets[number] = remove_lifecycle_rules(rows, bucket, report)
+        buckets[number] = repair_snapshots(rows, counters, buckets[number], report)
         rows.store(bucket_rows_prefix(bucket), buckets[number])
     rebuild_imported_version_id_index(rows)
     if STATE_KEY in rows.gaps:  # the newest stored timestamp may come from a wrong clock

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, load
 from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
-from metaraft.protocol.commands import bucket_snapshots, buckets, chunks, locks, objects, sign_outs, steward
+from metaraft.protocol.commands import bucket_snapshots, buckets, chunks, lifecycle, locks, objects, sign_outs, steward
 from metaraft.protocol.iam import commands as iam
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, AccessKey, Entity, Group, ManagedPolicy, User
 from metaraft.protocol.iam.queries import GetIdentity
@@ -125,6 +125,8 @@ class History:
             for name, lock in (("flat", None), ("deep", None), ("held", BucketLock()))
         }
         self._do(buckets.SetVersioning("deep", "enabled"))
+        for name in ("flat", "deep"):
+            self._do(lifecycle.SetLifecycle(name, b"rules"))
         self._do(SESSION)
         for name in "uvwxyz":
             user, group, policy = (Entity(kind, "root", name) for kind in ("user", "group", "policy"))
@@ -167,6 +169,7 @@ def check(truth, rows, findings):
     assert read_cluster_state(rows).passed_ms <= read_cluster_state(truth).state_time_ms
     assert all(chunk.holders for _, row in each(rows, Kind.CHUNK) if (chunk := decode_chunk(row)).count)
     _check_permissions(truth, rows)
+    _check_hidden_objects_cannot_expire(rows, findings)
     for key, row in each(truth, Kind.BUCKET):
         if (new := rows.get(key)) is None:
             assert any(one[0] == "entire buckets" for one in findings)
@@ -176,6 +179,13 @@ def check(truth, rows, findings):
         assert truth.get(key) or (one := decode_bucket(row)).owner == LOST_AND_FOUND_OWNER or _is_closed(rows, one)
     _delete_all(rows)
     assert find_wrong_counters(rows) == WrongCounters()
+
+
+def _check_hidden_objects_cannot_expire(rows, findings):
+    hiding = {one.name.partition("/")[0] for one in findings if one[0] == "object"}
+    assert not [
+        one.name for _, row in each(rows, Kind.BUCKET) if (one := decode_bucket(row)).lifecycle and one.name in hiding
+    ]
 
 
 def _check_permissions(truth, rows):

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from cluster.errors import Corrupt
+from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage import draft
 from metaraft.recovery.salvage.findings import LossFinding
@@ -17,7 +18,8 @@ from metaraft.recovery.salvage.pages import PageFile
 from metaraft.recovery.salvage.repair import make_consistent, recreate_essential_rows
 from metaraft.recovery.salvage.rules import LOSS_RULES
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.schema import Kind, kind_prefix
+from metaraft.rows.lookups import decode_bucket, decode_version
+from metaraft.rows.schema import Kind, bucket_key, kind_prefix
 from metaraft.rows.tree import BRANCH
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
@@ -150,6 +152,29 @@ def test_the_loss_of_any_kind_or_row_fails_closed(tmp_path, release):
         make_consistent(rows, history.around, findings.append)
         check(history.rows, in_memory(rows), findings)
         rows.discard()
+
+
+def test_a_bucket_with_a_hidden_object_gives_up_its_lifecycle_rules(history, tmp_path):
+    versions = bucket_key(DEFAULT_SPACE, history.ids["deep"], Kind.VERSION)
+    stored = [(key, decode_version(row)) for key, row in history.rows.items() if key.startswith(versions)]
+    lost = next(
+        key
+        for before, (key, _), (older_key, older) in zip([(b"", None), *stored], stored, stored[1:], strict=False)
+        if before[0][:-8] != key[:-8] == older_key[:-8] and not isinstance(older.body, DeleteMarker)
+    )
+    rows, findings = draft.SalvageDatabase(tmp_path / "draft", LogPosition()), []
+    rows.gaps.add(single_key_range(lost))
+    for key, value in history.rows.items():
+        if key != lost:
+            rows.put(key, value)
+
+    make_consistent(rows, history.around, findings.append)
+
+    with_rules = [one.name for _, row in each(in_memory(rows), Kind.BUCKET) if (one := decode_bucket(row)).lifecycle]
+    assert ("flat" in with_rules, "deep" in with_rules) == (True, False)
+    assert [(one.name, one.rules) for one in findings if one[0] == "lifecycle"] == [("deep", b"rules")]
+    check(history.rows, in_memory(rows), findings)
+    rows.discard()
 
 
 def test_a_file_without_any_row_gives_no_empty_cluster(history, tmp_path):
