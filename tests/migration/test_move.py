@@ -138,10 +138,10 @@ def test_a_running_minio_is_noticed_and_what_cannot_be_carried_over_stays(tmp_pa
         assert "MinIO is still running on these folders, as process" in start(**MOVE).refusal()
         old.store.must("GET", "/files/moved")
     damage(tmp_path, "files/damaged")
-    assert "Everything else has been moved" in start(**MOVE).refusal()
-    with start(TRILITH_ACCEPT_LOSSES="1") as new:
+    assert "the header 'x-minio-meta-kind': it is left out" in start(**MOVE).refusal()
+    assert "Everything else has been moved" in start(**MOVE, TRILITH_ACCEPT_LOSSES="1").refusal()
+    with start(TRILITH_ACCEPT_LOSSES="2") as new:
         assert [new.ready().send("GET", f"/files/{key}").status for key in ("moved", "damaged/inner")] == [200, 200]
-        assert "the header 'x-minio-meta-kind' is left out" in new.said
         assert "delete .minio.sys, files there" in status(tmp_path)
     assert {one.parent.name for one in tmp_path.glob("files/**/xl.meta")} == {"damaged", "described"}
     (tmp_path / ".trilith").rename(tmp_path / ".elsewhere")

@@ -195,7 +195,11 @@ def scan_minio_drives(
             deque(versions, 0)
     found.took_s = time.monotonic() - began
     for header, example in found.headers_left_out.first.items():
-        found.notes.append(f"the header {header[:80]!r} is left out of the copies, for example from {example}")
+        what, reason = f"the header {header[:80]!r}", f"is left out of the copies, for example from {example}"
+        if found.is_for_takeover:
+            found.losses.add(what, f"it {reason}")
+        else:
+            found.notes.append(f"{what} {reason}")
     for path in list_iam_files(volume):
         with contextlib.suppress(Corrupt):
             found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.read_system_file(path))

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.migration.minio import run_server as command
 from api.migration.minio.drives import files, prefetch
+from api.migration.minio.drives.objects import MinioObject
 from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
 from api.migration.minio.takeover import move, steps
@@ -95,6 +96,14 @@ def test_a_refused_plan_writes_nothing(volume, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     assert re.search(r"NoRoom: .* MiB are missing", volume.start(1))
     assert not volume.inner.exists()
+
+
+def test_a_header_that_cannot_be_copied_is_a_loss_that_needs_consent(volume, monkeypatch):
+    monkeypatch.setattr(MinioObject, "headers_left_out", ["x-minio-meta-kind"])
+    assert re.search(r"the header 'x-minio-meta-kind': .*WouldLoseData", volume.start(1), re.DOTALL)
+    assert volume.copies == 0
+    volume.start(TRILITH_ACCEPT_LOSSES="1")
+    assert load(volume.inner / FILE_NAME).takeover.first_losses == ("the header 'x-minio-meta-kind'",)
 
 
 def test_a_hidden_snapshot_stops_a_move_before_minio_is_locked_out(volume, monkeypatch):
