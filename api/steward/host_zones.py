@@ -5,11 +5,11 @@ host to store all replicas of a chunk. Zones that an operator has named are left
 
 Fewer zones can stop writes: an erasure code or a storage class may need more disks than the other hosts have. So the
 zones are merged only if every scheme in use can still be written. That must also hold once additional hosts, with one
-disk each, have brought the cluster to three zones (`metaraft.protocol.zones`). Until the merge, the status warns that
-the host must not be lost.
+disk each, have brought the cluster to three zones (`metaraft.protocol.zones`). An invitation refuses a host whose disks
+are too few for that. Until the merge, the cluster is degraded.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
 import msgspec
@@ -19,10 +19,10 @@ from api.core.data.layout import group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, host_of_disk
 from api.runtime.workers.worker import Worker
-from cluster.limits import Timings
+from cluster.limits import HOST_DISKS_MAX, Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.classes import describe_new_disk_shortage
+from metaraft.protocol.classes import describe_disk_shortage, describe_new_disk_shortage
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, ErasureCoded, Scheme
@@ -80,3 +80,30 @@ def merge_would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], 
     # zones accept replicas.
     demanding = [scheme for scheme in schemes if scheme.pool or isinstance(scheme, ErasureCoded)]
     return describe_new_disk_shortage(demanding, disks, [*after, *coming]) is not None
+
+
+def why_hosts_have_too_few_disks(
+    buckets: Mapping[Scheme, list[str]], disks: Collection[Disk], joining: Mapping[str, int]
+) -> str | None:
+    """Return why an erasure coding would keep the zones of the first host from being merged, or None. Does no I/O.
+
+    `joining` has the number of disks of each joining host, by address. The hosts that are still needed for three are
+    assumed to bring enough disks. From three hosts on, any further host only helps.
+    """
+    present = {*map(host_of_disk, disks)}
+    counts = {host: count for host, count in joining.items() if host not in present}
+    if len(present) >= ZONES_MIN:
+        return None
+    counts |= {f" {number}": HOST_DISKS_MAX for number in range(ZONES_MIN - len(present) - len(counts))}
+    new = [
+        Disk(f"{host} {number}".encode(), "", host, 1, address=f"tcp:joining-{position}:1")
+        for position, (host, count) in enumerate(counts.items())
+        for number in range(count)
+    ]
+    merged = disks_with_merged_zones([*disks, *new])
+    after = [*{disk.disk_id: disk for disk in (*disks, *merged, *new)}.values()]
+    for scheme, names in buckets.items() if merged else ():
+        if isinstance(scheme, ErasureCoded) and (reason := describe_disk_shortage(scheme, after)):
+            subject = f"the bucket {names[0]}" if names else "objects that are waiting to be rewritten"
+            return f"{subject} would not survive the loss of a host: {reason.partition(';')[0]}"
+    return None

@@ -48,6 +48,9 @@ from cluster.local.sudo import readable_input_path
         "secret."
     ),
 )
+@click.option(
+    "--force", is_flag=True, help="Admit hosts that have too few disks to protect a bucket against the loss of a host."
+)
 @dir_option()
 def invite(
     hosts: int | None,
@@ -55,6 +58,7 @@ def invite(
     members: str | None,
     expires: int,
     secret_file: Path | None,
+    force: bool,
     directory: str | None,
     **public: Any,
 ) -> None:
@@ -77,7 +81,7 @@ def invite(
     if hosts is None:
         hosts = max(1, FAULT_TOLERANT_HOSTS_MIN - 1 - len(other_host_addresses(config))) if address else 1
     may_gain = should_raise_copies(config) and 1 + len(other_host_addresses(config)) < FAULT_TOLERANT_HOSTS_MIN
-    print_message(invite_hosts(config, hosts, expires, secret_file, click.echo, members=int(members or 0)))
+    print_message(invite_hosts(config, hosts, expires, secret_file, click.echo, members=int(members or 0), force=force))
     if may_gain and 1 + len(other_host_addresses(config := load_cluster_config(directory))) >= FAULT_TOLERANT_HOSTS_MIN:
         raise_to_three_copies(config)
 

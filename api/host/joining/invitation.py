@@ -46,6 +46,7 @@ from api.operator.admin.hosts.locations import (
 from api.steward.host_sync.items import read_shared_item
 from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
 from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
+from api.steward.host_zones import why_hosts_have_too_few_disks
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, dump, parse_address
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -100,8 +101,8 @@ def host_node_names(number: int) -> tuple[str, str, str]:
 class Invitation:
     """An open invitation for `hosts` new hosts, or for one host that replaces the `lost` host.
 
-    If the cluster has fewer than `members` members, it grows to that number. Unless `force` is set, a replacement must
-    bring enough disks for all buckets. `report` is called with a line of text for each event. `complete` is set when
+    If the cluster has fewer than `members` members, it grows to that number. Unless `force` is set, a host must bring
+    enough disks for all buckets. `report` is called with a line of text for each event. `complete` is set when
     all hosts have joined.
     """
 
@@ -192,6 +193,8 @@ class Invitation:
             if (lost := self.lost) is not None:  # revoke the lost host first, because the new host may have its address
                 await self._require_enough_disks(lost, join, info)
                 await revoke_host_keys(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
+            elif not self._force:
+                await self._require_disks_for_growth(join, info)
             assignment = self._assign_nodes_to_host(join, members, [disk.node for disk in info.disks], returning)
             self._assignments[join.address] = assignment
             self._report(f"{join.address} is joining")
@@ -212,6 +215,17 @@ class Invitation:
             if not self._force:
                 advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
                 raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
+
+    async def _require_disks_for_growth(self, join: JoinRequest, info: SpaceInfo) -> None:
+        buckets = await storage_schemes_in_use(MetaCalls(self._meta, self._config.timings))
+        joining = {host: len(one.chunkds) for host, one in self._assignments.items()} | {join.address: join.disks}
+        if reason := why_hosts_have_too_few_disks(buckets, disks_in_use(info), joining):
+            self._report(f"with the disks of {join.address}, {reason}")
+            advice = (
+                "Join with more disks, convert the bucket with `trilith bucket set NAME --coded 2+1` first, or invite "
+                "with `trilith host add --force`"
+            )
+            raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
 
     def _returning_disks(self, join: JoinRequest, info: SpaceInfo) -> dict[int, str]:
         """Return the names of the registered disks that the joining host brings back, by their position in its request.

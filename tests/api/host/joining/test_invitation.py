@@ -282,3 +282,29 @@ async def test_a_replacement_needs_the_disks_that_all_buckets_need(scheme, force
         else:
             assert isinstance(await world.invitation.respond(request), JoinGrant)
     assert ("the bucket wide would lose protection" in world.reports[0]) == (is_refused or force)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "force", "refused"),
+    [
+        (ErasureCoded(4, 2), False, [True, True]),
+        (ErasureCoded(4, 2), True, [False, False]),
+        (ErasureCoded(3, 2), False, [False, True]),
+        (ErasureCoded(2, 2), False, [False, False]),
+    ],
+)
+async def test_a_machine_grows_only_by_hosts_with_which_its_buckets_survive_it(
+    scheme, force, refused, config, monkeypatch
+):
+    world = World(config, monkeypatch, hosts=2, force=force)
+    world.disks = [
+        Disk(bytes([n]) * 16, f"chunk-{n}", f"zone-{n}", 100, address=f"tcp:10.0.0.1:{9012 + n}") for n in range(1, 7)
+    ]
+    world.schemes = {Replicated(3): ["default"], scheme: ["wide"]}
+    async with host() as (_, first), host(SECOND) as (_, second):  # each has one disk
+        for request, is_refused in zip((first, second), refused, strict=True):
+            if is_refused:
+                assert await world.refusal(request) == "HostNeeded"
+                assert "the bucket wide would not survive the loss of a host" in world.reports[-1]
+            else:
+                assert isinstance(await world.invitation.respond(request), JoinGrant)
