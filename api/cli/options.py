@@ -14,6 +14,7 @@ from api.client.names import Name, parse_name, parse_name_with_key, without_sche
 from api.client.ports import find_operator_port_settings
 from api.client.value_warnings import prefix_warning, size_unit_warning
 from cluster.config import FILE_NAME, Config, load
+from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.input_files import read_nonempty_file, read_text
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
@@ -44,6 +45,12 @@ allow_public_option = click.option(
 bypass_option = click.option(
     "--bypass", is_flag=True, help="Override governance retention, if your key has that permission."
 )
+partial_name_option = click.option(
+    PARTIAL_NAME_OPTION,
+    "is_partial",
+    is_flag=True,
+    help="Select all keys that begin with the name, so that logs also selects logs.txt and logs-2026/a.",
+)
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
@@ -67,10 +74,17 @@ def refuse_version_with_recursive(version: str | None, *, recursive: bool) -> No
         raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
 
 
-def parse_object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name:
-    """Parse a BUCKET/KEY argument: as a prefix with --recursive, and otherwise as one object or version."""
+def require_recursive_for_partial_name(*, recursive: bool, is_partial: bool) -> None:
+    """Check that --partial-name is combined with --recursive, and raise click.UsageError if it is not."""
+    if is_partial and not recursive:
+        raise click.UsageError(f"{PARTIAL_NAME_OPTION} selects several objects; add --recursive")
+
+
+def parse_object_or_prefix(name: str, version: str | None, *, recursive: bool, is_partial: bool) -> Name:
+    """Parse a BUCKET/KEY argument: as a selection of keys with --recursive, and otherwise as one object or version."""
     refuse_version_with_recursive(version, recursive=recursive)
-    return parse_name(name) if recursive else parse_name_with_key(name, version)
+    require_recursive_for_partial_name(recursive=recursive, is_partial=is_partial)
+    return parse_name(name, is_partial=is_partial) if recursive else parse_name_with_key(name, version)
 
 
 def load_cluster_config(directory: str | None) -> Config:

@@ -1,4 +1,8 @@
-"""Reads listings page by page: buckets, objects, versions, uploads in progress."""
+"""Reads listings page by page: buckets, objects, versions, uploads in progress.
+
+The functions `list_*` take the key of a name as an S3 prefix. The functions `select_*` take it as a user means it
+(`cluster.folder_names`), and raise Refused (PartialName) if it matches only siblings.
+"""
 
 from collections.abc import Iterator
 from typing import Protocol
@@ -13,6 +17,7 @@ from api.protocols.rest.schema import (
     ObjectPage,
     UploadEntry,
     UploadPage,
+    VersionEntry,
     VersionPage,
 )
 from api.runtime.http.content_check import CHECK_CONTENT
@@ -58,6 +63,33 @@ def list_uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
     """Yield all multipart uploads in progress under the prefix `name`."""
     for page in iter_pages(client, uploads_path(name.bucket), UploadPage, _listing_query(name)):
         yield from page.uploads
+
+
+def select_objects(client: Client, name: Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
+    """Yield the objects that a name selects."""
+    return name.selection.entries(lambda prefix: list_objects(client, Name(name.bucket, prefix), checked=checked))
+
+
+def select_versions(client: Client, name: Name) -> Iterator[VersionEntry]:
+    """Yield the versions and delete markers of the keys that a name selects."""
+    return name.selection.entries(
+        lambda prefix: (*page.versions for page in list_version_pages(client, Name(name.bucket, prefix)))
+    )
+
+
+def select_uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
+    """Yield the multipart uploads in progress whose keys a name selects."""
+    return name.selection.entries(
+        lambda prefix: list_uploads(client, Name(name.bucket, prefix)), lambda: is_object_or_folder(client, name)
+    )
+
+
+def is_object_or_folder(client: Client, name: Name) -> bool:
+    """Return whether a name selects at least one current object."""
+    first = first_key(client, name)
+    return first is not None and (
+        name.selection.selects(first) or first_key(client, Name(name.bucket, name.selection.folder)) is not None
+    )
 
 
 class ListingPage(Protocol):

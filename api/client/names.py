@@ -15,18 +15,21 @@ from pathlib import Path
 import click
 
 from cluster.errors import Refused
+from cluster.folder_names import KeySelection
 
 
 @dataclass(frozen=True)
 class Name:
     """A bucket together with a key or a key prefix, which may be empty. `version` is None for the current version.
 
-    Raises Refused (InvalidKey) if the name is not valid UTF-8.
+    `is_partial` means that the user has asked for all keys that begin with `key`. Raises Refused (InvalidKey) if the
+    name is not valid UTF-8.
     """
 
     bucket: str
     key: str
     version: str | None = None
+    is_partial: bool = False
 
     def __post_init__(self) -> None:
         text = f"{self}{self.version or ''}"
@@ -39,18 +42,23 @@ class Name:
     def __str__(self) -> str:
         return f"{self.bucket}/{self.key}"
 
+    @property
+    def selection(self) -> KeySelection:
+        """The keys that this name selects in a command that works on several objects."""
+        return KeySelection(self.key, self.is_partial)
+
 
 def without_scheme(text: str) -> str:
     """Remove a leading `s3://` or `trilith://` from a name."""
     return text.removeprefix("trilith://").removeprefix("s3://")
 
 
-def parse_name(text: str) -> Name:
+def parse_name(text: str, *, is_partial: bool = False) -> Name:
     """Split `bucket/key` at the first slash. Raises click.UsageError if the bucket is missing."""
     bucket, _, key = without_scheme(text).partition("/")
     if not bucket:
         raise click.UsageError(f"{text!r} does not specify a bucket; write BUCKET/KEY")
-    return Name(bucket, key)
+    return Name(bucket, key, is_partial=is_partial)
 
 
 def parse_name_with_key(text: str, version: str | None = None) -> Name:

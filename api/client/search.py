@@ -3,8 +3,10 @@
 from collections.abc import Iterator
 from urllib.parse import urlencode
 
+from msgspec.structs import replace
+
 from api.client.http import Client, decode
-from api.client.listings import LIST_PAGE
+from api.client.listings import LIST_PAGE, select_objects
 from api.client.names import Name
 from api.client.paths import bucket_path
 from api.protocols.rest.schema import SearchPage
@@ -13,7 +15,18 @@ from metaraft.protocol.search import Filter
 
 
 def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
-    """Yield the result pages of a search for the objects under the prefix `name` that match a filter."""
+    """Yield the result pages of a search for the objects that a name selects and that match a filter.
+
+    Raises Refused (PartialName) if the name matches only siblings.
+    """
+    if not name.selection.is_prefix and (first := next(select_objects(client, name), None)) and first.key == name.key:
+        page = next(_search_prefix(client, name, wanted))  # the object itself is the first key below its name
+        found = [entry for entry in page.objects if entry.key == name.key]
+        yield replace(page, objects=found, denied=0 if found else min(page.denied, 1))
+    yield from _search_prefix(client, Name(name.bucket, name.selection.folder), wanted)
+
+
+def _search_prefix(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
     path, query = bucket_path(name.bucket) + "/search", _search_query(name, wanted)
     while True:  # fetch the pages by hand, because `iter_pages` would drop an empty pattern from the query
         yield (page := decode(client.call("GET", path, query=query), SearchPage))

@@ -1,26 +1,31 @@
 """`trilith bucket diff`: lists the objects that differ between two snapshots or points in time."""
 
 from collections import Counter
+from collections.abc import Iterator
 
 import click
 
 from api.cli.bucket_snapshots.snapshot_or_time import resolve_snapshot_or_time
-from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
+from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
-from api.client.listings import LIST_PAGE, iter_pages
+from api.client.listings import LIST_PAGE, is_object_or_folder, iter_pages
+from api.client.names import Name
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.bucket_snapshots_schema import DifferencePage
+from api.protocols.rest.bucket_snapshots_schema import Difference, DifferencePage
 
 
 @click.command(short_help="Show what has changed since a snapshot or a time.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("old", metavar="FROM", type=TEXT)
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
-@click.option("--prefix", type=PREFIX, default="", help="Compare only keys with this prefix.")
+@click.option("--prefix", type=PREFIX, default="", help="Compare only this folder or object.")
+@partial_name_option
 @uses_object_port
-def diff(name: str, old: str, new: str | None, prefix: str, cluster: SelectedCluster, as_json: bool) -> None:
+def diff(
+    name: str, old: str, new: str | None, prefix: str, is_partial: bool, cluster: SelectedCluster, as_json: bool
+) -> None:
     """List the keys of bucket NAME that were added, changed or deleted between FROM and TO.
 
     FROM and TO are each a snapshot label or a time in the bucket's history. TO defaults to the current time.
@@ -36,9 +41,15 @@ def diff(name: str, old: str, new: str | None, prefix: str, cluster: SelectedClu
             resolve_snapshot_or_time(client, name, old),
             None if new is None else resolve_snapshot_or_time(client, name, new),
         )
-        query = {"from": start, "to": end or "", "prefix": prefix, "limit": str(LIST_PAGE)}
-        found = iter_pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)
-        differences = (one for page in found for one in page.differences)
+
+        def differences_below(below: str) -> Iterator[Difference]:
+            query = {"from": start, "to": end or "", "prefix": below, "limit": str(LIST_PAGE)}
+            return (
+                *page.differences for page in iter_pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)
+            )
+
+        where = Name(name, prefix, is_partial=is_partial)
+        differences = where.selection.entries(differences_below, lambda: is_object_or_folder(client, where))
         if as_json:
             print_json({"bucket": name, "from": start, "to": end, "differences": list(differences)})
             return

@@ -11,8 +11,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import click
+from msgspec import UNSET
 
-from api.cli.options import TEXT, directory_argument, endpoint_option, json_option, load_cluster_config, yes_option
+from api.cli.options import (
+    TEXT,
+    directory_argument,
+    endpoint_option,
+    json_option,
+    load_cluster_config,
+    partial_name_option,
+    yes_option,
+)
 from api.cli.output import confirm, print_json, print_message
 from api.cli.printer import Printer
 from api.cli.slow_requests import post_long_running_request
@@ -41,6 +50,7 @@ POLL_S = 5.0
     metavar="[BUCKET[/PREFIX]]",
     help="Also verify the stored data and the encryption keys, of all objects or of those in BUCKET[/PREFIX].",
 )
+@partial_name_option
 @click.option(
     "--repair",
     is_flag=True,
@@ -63,6 +73,7 @@ POLL_S = 5.0
 def check(
     directory: str | None,
     read: str | None,
+    is_partial: bool,
     repair: bool,
     delete_lost: bool,
     restart: bool,
@@ -87,7 +98,7 @@ def check(
             )
         sys.exit(_print_remote_check_outcome(*wait_for_latest_check(find_operator_port_settings(directory, endpoint))))
     _require_valid_check_options(read, endpoint, delete_lost=delete_lost)
-    request = CheckRequest(read, repair, "json" if as_json else "text", restart)
+    request = CheckRequest(read, repair, "json" if as_json else "text", restart, is_partial or UNSET)
     printer = _CheckPrinter(as_json=as_json)
     if read:
         parse_name(read)  # refuses an invalid BUCKET[/PREFIX] in --read before any request is sent
@@ -168,6 +179,7 @@ def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, Che
             "this host has no check result; only the host that received the check request keeps the result",
         )
     options = ("" if request.read is None else f" --read {request.read}".rstrip()) + " --repair" * request.repair
+    options += " --partial-name" * bool(request.partial_name)
     print_message(
         escape_for_terminal(
             f"the check{options} began at {iso_time_in_seconds(first.began_ms)}" + "; Ctrl-C stops it" * first.running

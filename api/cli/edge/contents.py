@@ -7,7 +7,7 @@ from dataclasses import replace
 import click
 
 from api.cli.objects.caching import set_bucket_caching
-from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
+from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import listings, names
@@ -47,14 +47,16 @@ def purge(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
 @click.command()
 @click.argument("url", type=TEXT)
 @click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_object_name)
+@partial_name_option
 @uses_object_port
-def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
+def warm(url: str, name: str, is_partial: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Prefetch objects into the edge at URL, before its clients request them.
 
     The data travels only from the origin to the edge, and the edge does not receive your secret key. Set AWS_CA_BUNDLE
     to the CA file that verifies the edge's certificate.
     """
-    where, access, skipped = names.parse_name(name), find_connection_settings(*cluster), SkippedObjects()
+    where = names.parse_name(name, is_partial=is_partial)
+    access, skipped = find_connection_settings(*cluster), SkippedObjects()
     ca_file = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
     at_edge = replace(
         access,
@@ -67,7 +69,7 @@ def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     )
     objects = size = 0
     with Client(access) as origin, Client(at_edge) as edge:
-        for entry in listings.list_objects(origin, where):
+        for entry in listings.select_objects(origin, where):
             with skipped.skip_on_error(entry.key):
                 if _prefetch_object(edge, at_edge, names.Name(where.bucket, entry.key), entry.size):
                     objects, size = objects + 1, size + entry.size

@@ -19,7 +19,7 @@ from api.cli.events.targets import (
     target_credential_options,
 )
 from api.cli.grammar import CommandGroup
-from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port, warn
+from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, uses_operator_port, warn
 from api.cli.output import print_json, print_message
 from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
@@ -27,6 +27,7 @@ from api.client.value_warnings import prefix_warning, suffix_warning
 from api.core.events.notifications.rules import is_supported_event
 from api.core.events.notifications.schema import EVENT_ALIASES, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
+from cluster.folder_names import KeySelection
 
 _URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 
@@ -54,7 +55,8 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     show_default=True,
     help=f"Comma-separated events: any of {','.join(EVENT_ALIASES)}, or S3 event types such as s3:ObjectCreated:Copy.",
 )
-@click.option("--prefix", type=TEXT, default="", help="Send events only for keys with this prefix.")
+@click.option("--prefix", type=TEXT, default="", help="Send events only for this folder, such as uploads/.")
+@partial_name_option
 @click.option("--suffix", type=TEXT, default="", help="Send events only for keys with this suffix.")
 @target_credential_options
 @uses_operator_port
@@ -63,6 +65,7 @@ def add(
     place: str,
     events: str,
     prefix: str,
+    is_partial: bool,
     suffix: str,
     cluster: SelectedCluster,
     as_json: bool,
@@ -72,6 +75,7 @@ def add(
 
     For a new URL, the command creates a target and shows its signing secret only once.
     """
+    prefix = KeySelection(prefix, is_partial).rule_prefix()
     client, path = cluster.operator(), _rules_path(bucket)
     client.call("GET", path).body()  # fails for a missing bucket before a target is created
     types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))

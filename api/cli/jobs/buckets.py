@@ -15,11 +15,13 @@ from api.cli.jobs.following import (
     start_job,
     warn_about_weak_encryption,
 )
+from api.cli.jobs.narrowing import without_siblings
 from api.cli.options import (
     BUCKET,
     PREFIX,
     TEXT,
     SelectedCluster,
+    partial_name_option,
     plan_option,
     uses_object_port,
     yes_option,
@@ -29,12 +31,13 @@ from api.cli.shell.names import complete_bucket
 from api.client.http import Client
 from api.client.progress import escape_for_terminal
 from api.protocols.rest.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
+from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.text import plural
 from metaraft.protocol.jobs import Counts
 
 _STEPS_SHOWN_MAX = 10
 
-_prefix_option = click.option("--prefix", type=PREFIX, default="", help="Include only keys with this prefix.")
+_prefix_option = click.option("--prefix", type=PREFIX, default="", help="Include only this folder or object.")
 
 
 @click.command()
@@ -48,6 +51,7 @@ _prefix_option = click.option("--prefix", type=PREFIX, default="", help="Include
     help='The state to restore: a snapshot label, or a time such as "2h ago".',
 )
 @_prefix_option
+@partial_name_option
 @click.option("--keep-new", is_flag=True, help="Keep objects that were created after the snapshot or time.")
 @plan_option
 @yes_option
@@ -57,6 +61,7 @@ def restore(
     name: str,
     point: str,
     prefix: str,
+    is_partial: bool,
     keep_new: bool,
     plan: bool,
     yes: bool,
@@ -70,14 +75,18 @@ def restore(
     how to undo the restore. No object data is copied.
     """
     with cluster.client() as client:
-        order = RestoreOrder(resolve_snapshot_or_time(client, name, point), prefix, keep_new)
+        typed = RestoreOrder(resolve_snapshot_or_time(client, name, point), prefix, keep_new)
+        order = without_siblings(client, name, typed, is_partial=is_partial)
         if plan:
             print_job_plan(client, name, order, as_json=as_json)
             return
-        if not yes and not _confirm_restore(client, name, order, as_json=as_json):
-            return
+        if not yes:
+            if not _confirm_restore(client, name, order, as_json=as_json):
+                return
+            order = without_siblings(client, name, order, is_partial=is_partial)  # a sibling may be new by now
         job = start_job(client, name, order)
-        undo = ["trilith", "bucket", "restore", name, "--to", job.undo or "", *(("--prefix", prefix) if prefix else ())]
+        undo = ["trilith", "bucket", "restore", name, "--to", job.undo or ""]
+        undo += ["--prefix", order.prefix, *[PARTIAL_NAME_OPTION] * is_partial] if prefix else []
         (print_message if as_json else click.echo)(f"to undo this restore: {escape_for_terminal(shlex.join(undo))}")
         report_job_outcome(client, job, waits=not no_wait, as_json=as_json)
 
@@ -125,10 +134,18 @@ def _confirm_restore(client: Client, bucket: str, order: RestoreOrder, *, as_jso
     help="The state to clone: a snapshot label or a time (default: now).",
 )
 @_prefix_option
+@partial_name_option
 @no_wait_option
 @uses_object_port
 def clone(
-    name: str, new: str, point: str | None, prefix: str, no_wait: bool, cluster: SelectedCluster, as_json: bool
+    name: str,
+    new: str,
+    point: str | None,
+    prefix: str,
+    is_partial: bool,
+    no_wait: bool,
+    cluster: SelectedCluster,
+    as_json: bool,
 ) -> None:
     """Create the bucket NEW with the objects of bucket NAME, without copying their data.
 
@@ -136,4 +153,5 @@ def clone(
     """
     with cluster.client() as client:
         order = CloneOrder(new, None if point is None else resolve_snapshot_or_time(client, name, point), prefix)
+        order = without_siblings(client, name, order, is_partial=is_partial)
         report_job_outcome(client, start_job(client, name, order), waits=not no_wait, as_json=as_json)

@@ -15,6 +15,7 @@ from api.cli.options import (
     dir_option,
     json_option,
     load_cluster_config,
+    partial_name_option,
     version_option,
 )
 from api.cli.output import print_json, print_message
@@ -47,6 +48,7 @@ _EARLIER_VERSION_HINT = (
     "-r", "--recursive", is_flag=True, help="List all keys below the prefix, instead of grouping them into folders."
 )
 @click.option("--versions", is_flag=True, help="List all versions and delete markers below the prefix.")
+@partial_name_option
 @dir_option()
 @cluster_key_file_option
 @json_option
@@ -56,6 +58,7 @@ def ls(
     run_name: str | None,
     recursive: bool,
     versions: bool,
+    is_partial: bool,
     directory: str | None,
     cluster_key_file: Path | None,
     as_json: bool,
@@ -80,11 +83,12 @@ def ls(
         open_backup(text, directory, cluster_key_file, shows_progress=False) as destination,
         open_backup_run(destination, run_name) as saved,
     ):
-        entries = saved.objects(parse_name(name), "" if recursive else "/")
+        where = parse_name(name, is_partial=is_partial)
+        entries = saved.select_objects(where, "" if recursive else "/")
         if versions:
             entries = (
                 SavedObject(one.key, one.size, iso_time(one.created_ms), version_id_of(one), one.delete_marker)
-                for one in saved.versions(parse_name(name))
+                for one in saved.select_versions(where)
             )
         if as_json:
             print_json({"run": saved.run.name, "entries": [*entries]})
@@ -104,6 +108,7 @@ def ls(
     "--into", type=BUCKET, help="Restore into this bucket of the running cluster. The bucket is created if needed."
 )
 @run_option
+@partial_name_option
 @version_option("Only this version of the key.")
 @click.option("--overwrite", is_flag=True, help="Also replace newer files, and objects that differ.")
 @allow_public_option
@@ -119,6 +124,7 @@ def get(
     folder: str | None,
     into: str | None,
     run_name: str | None,
+    is_partial: bool,
     version: str | None,
     overwrite: bool,
     allow_public: bool,
@@ -127,7 +133,7 @@ def get(
     cluster_key_file: Path | None,
     as_json: bool,
 ) -> None:
-    """Restore one key, or else all keys with that prefix, from the newest run of a full BACKUP.
+    """Restore one key, or else the folder with that name, from the newest run of a full BACKUP.
 
     With a FOLDER, the current objects are written as files, and no cluster is needed; `-` prints one object. With
     --into, the objects are restored with their versions, version ids and dates. Newer files and objects are kept, and
@@ -139,7 +145,10 @@ def get(
     require_linux()
     if bool(folder) == bool(into) or "/" in (into or ""):
         raise click.UsageError("give either a FOLDER, or --into and the name of a bucket")
-    name = parse_name_with_key(source, version) if version is not None or folder == "-" else parse_name(source)
+    is_single = version is not None or folder == "-"
+    if is_single and is_partial:
+        raise click.UsageError("--partial-name selects several objects, so it excludes --version-id and -")
+    name = parse_name_with_key(source, version) if is_single else parse_name(source, is_partial=is_partial)
     key = None if customer_key is None else read_customer_key(customer_key)
     config = load_cluster_config(directory) if into else None
     with (

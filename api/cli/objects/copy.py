@@ -23,7 +23,9 @@ from api.cli.objects.objects import (
 )
 from api.cli.options import (
     SelectedCluster,
+    partial_name_option,
     refuse_version_with_recursive,
+    require_recursive_for_partial_name,
     uses_object_port,
     version_option,
     warn,
@@ -47,6 +49,7 @@ _MISSING_BUCKET_CODES = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 @click.argument("source", shell_complete=complete_object_or_file_name)
 @click.argument("target", shell_complete=complete_object_or_file_name)
 @click.option("-r", "--recursive", is_flag=True, help="Copy everything below SOURCE to TARGET.")
+@partial_name_option
 @version_option("Copy this version of SOURCE instead of the current one.")
 @class_option
 @click.option(
@@ -60,6 +63,7 @@ def cp(
     source: str,
     target: str,
     recursive: bool,
+    is_partial: bool,
     version: str | None,
     storage_class: str,
     no_encrypt: bool,
@@ -87,14 +91,17 @@ def cp(
     trilith cp --version-id ID s3://photos/cat.jpg s3://photos/cat.jpg
     """
     refuse_version_with_recursive(version, recursive=recursive)
+    require_recursive_for_partial_name(recursive=recursive, is_partial=is_partial)
     plain = access_with_encryption_and_storage_class(cluster, {})
     with Client(plain) as client:
         direction = _determine_copy_direction(client, source, target, recursive=recursive)
     access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
     if direction == "upload":
-        if version is not None or has_source_key:
-            raise click.UsageError(f"{source!r} is a file; --version-id and --source-customer-key are for objects")
+        if version is not None or has_source_key or is_partial:
+            raise click.UsageError(
+                f"{source!r} is a file; --version-id and --source-customer-key are for objects, as is --partial-name"
+            )
         options = multipart.UploadOptions(None, parts.JOBS, resume=True)
         upload(
             access, source, target, None, options, recursive=recursive, as_json=as_json, keeps_encryption=not no_encrypt
@@ -104,11 +111,18 @@ def cp(
             raise click.UsageError(
                 f"{target!r} is a file; a download accepts no storage class or encryption option except --customer-key"
             )
-        download(access, source, target, version, recursive=recursive, as_json=as_json)
+        download(access, source, target, version, recursive=recursive, is_partial=is_partial, as_json=as_json)
     else:
         with _explain_missing_bucket(plain, source, target):
             _copy_inside_store(
-                access, source, target, version, keeps_encryption=not no_encrypt, recursive=recursive, as_json=as_json
+                access,
+                source,
+                target,
+                version,
+                keeps_encryption=not no_encrypt,
+                recursive=recursive,
+                is_partial=is_partial,
+                as_json=as_json,
             )
 
 
@@ -206,6 +220,7 @@ def _copy_inside_store(
     *,
     keeps_encryption: bool,
     recursive: bool,
+    is_partial: bool,
     as_json: bool,
 ) -> None:
     copied: list[dict[str, Any]] = []
@@ -217,7 +232,9 @@ def _copy_inside_store(
 
     with print_results_on_exit(lines, quiet=as_json), Client(access) as client:
         if recursive:
-            pairs += _recursive_copy_pairs(client, names.parse_name(source), names.parse_name(target))
+            pairs += _recursive_copy_pairs(
+                client, names.parse_name(source, is_partial=is_partial), names.parse_name(target)
+            )
             if not pairs:
                 require_objects_below_prefix(client, names.parse_name(source))
         else:
@@ -238,7 +255,7 @@ def _recursive_copy_pairs(
     client: Client, origin: names.Name, goal: names.Name
 ) -> Iterator[tuple[names.Name, names.Name]]:
     prefix = names.with_trailing_slash(goal.key)
-    for entry in listings.list_objects(client, origin):
+    for entry in listings.select_objects(client, origin):
         key = prefix + names.relative_key(origin.key, entry.key)
         if key:
             yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)

@@ -4,7 +4,7 @@ import click
 import msgspec
 
 from api.cli.grammar import CommandGroup
-from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
+from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import names
@@ -72,6 +72,7 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     default=_DEFAULT_FIELDS,
     help=f"A column to include; repeatable. The default is the first four of: {', '.join(FIELDS)}.",
 )
+@partial_name_option
 @uses_object_port
 def add(
     source: str,
@@ -80,6 +81,7 @@ def add(
     frequency: str,
     versions: bool,
     fields: tuple[str, ...],
+    is_partial: bool,
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
@@ -87,14 +89,14 @@ def add(
 
     With a schedule, the first report starts immediately. Reports are made with your permissions.
     """
-    listed, target = names.parse_name(source), names.parse_name(destination)
+    listed, target = names.parse_name(source, is_partial=is_partial), names.parse_name(destination)
     given = InventoryConfiguration(
         id=name,
         is_enabled=True,
         destination=InventoryDestination(BucketDestination(BUCKET_ARN + target.bucket, "CSV", prefix=target.key)),
         schedule=InventorySchedule("Daily"),
         included_object_versions="All" if versions else "Current",
-        filter=InventoryFilter(listed.key) if listed.key else None,
+        filter=InventoryFilter(listed.selection.rule_prefix()) if listed.key else None,
         optional_fields=fields,
     )
     _save_inventory(cluster.client(), listed.bucket, given, frequency, as_json=as_json)

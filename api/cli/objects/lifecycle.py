@@ -20,6 +20,7 @@ from api.cli.options import (
     SelectedCluster,
     SizeType,
     apply_option_decorators,
+    partial_name_option,
     read_json_or_xml_file,
     uses_object_port,
     yes_option,
@@ -47,6 +48,7 @@ from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
+from cluster.folder_names import KeySelection
 from cluster.text import human_bytes
 from metaraft.protocol.commands.lifecycle import COLDNESS, Action
 from metaraft.protocol.level_limits import RAISED_LIMITS
@@ -104,7 +106,8 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
         click.option(
             "--to", type=classes, metavar="CLASS", help="The storage class to move objects to, such as STANDARD_IA."
         ),
-        click.option("--prefix", type=PREFIX, help="Apply the rule only to keys with this prefix."),
+        click.option("--prefix", type=PREFIX, help="Apply the rule only to this folder, such as logs/."),
+        partial_name_option,
         click.option(
             "--tag",
             "tags",
@@ -361,6 +364,7 @@ def _rule_from_options(
     move_noncurrent_days: int | None,
     to: str | None,
     prefix: str | None,
+    is_partial: bool,
     tags: tuple[str, ...],
     larger_than: int | None,
     smaller_than: int | None,
@@ -377,6 +381,7 @@ def _rule_from_options(
         raise click.UsageError("--prefix is empty; leave it out if the rule is meant for all objects")
     if wrong := [tag for tag in tags if "=" not in tag]:
         raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")
+    prefix = prefix and KeySelection(prefix, is_partial).rule_prefix()
     scope = And(prefix, tuple(Tag(*tag.split("=", 1)) for tag in sorted(tags)), larger_than, smaller_than)
     date = None if expire_date is None else f"{expire_date.date().isoformat()}T00:00:00.000Z"
     expiration = Expiration(date, expire_days, expire_markers or None)

@@ -13,6 +13,7 @@ from api.cli.options import (
     SelectedCluster,
     bypass_option,
     parse_object_or_prefix,
+    partial_name_option,
     uses_object_port,
     version_option,
     yes_option,
@@ -126,6 +127,7 @@ def show(name: str, version: str | None, cluster: SelectedCluster, as_json: bool
 @_compliance_option
 @bypass_option
 @_recursive_option
+@partial_name_option
 @_version_option
 @yes_option
 @uses_object_port
@@ -137,6 +139,7 @@ def set_retention(
     compliance: bool,
     bypass: bool,
     recursive: bool,
+    is_partial: bool,
     version: str | None,
     yes: bool,
     cluster: SelectedCluster,
@@ -145,7 +148,10 @@ def set_retention(
     """Set or extend the retention of an object. --days and --years count from now."""
     if sum(given is not None for given in (days, years, until)) != 1:
         raise click.UsageError("give one of --days, --years and --until")
-    where, mode = parse_object_or_prefix(name, version, recursive=recursive), _retention_mode(compliance)
+    where, mode = (
+        parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial),
+        _retention_mode(compliance),
+    )
     period = DefaultRetention(mode, days or 0, years or 0)
     until_ms = (
         period.retention_starting_at_time(int(time.time()) * 1000).until_ms
@@ -170,10 +176,17 @@ def set_retention(
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @bypass_option
 @_recursive_option
+@partial_name_option
 @_version_option
 @uses_object_port
 def clear(
-    name: str, bypass: bool, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool
+    name: str,
+    bypass: bool,
+    recursive: bool,
+    is_partial: bool,
+    version: str | None,
+    cluster: SelectedCluster,
+    as_json: bool,
 ) -> None:
     """Remove the default retention of a bucket, or the retention of an object."""
 
@@ -188,8 +201,8 @@ def clear(
             "the key is missing; to remove the default retention, give the bucket without a trailing slash"
         )
     with cluster.client() as client:
-        if recursive or version is not None or (where := names.parse_name(name)).key:
-            where = parse_object_or_prefix(name, version, recursive=recursive)
+        if recursive or is_partial or version is not None or (where := names.parse_name(name)).key:
+            where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
             _apply_lock_change_to_versions(
                 client, where, change, "removed the retention of", recursive=recursive, as_json=as_json
             )
@@ -207,15 +220,18 @@ def _add_legal_hold_command(command_name: str, method: str, done: str, text: str
     @lock.command(command_name, help=text)
     @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_object_name)
     @_recursive_option
+    @partial_name_option
     @_version_option
     @uses_object_port
-    def change_hold(name: str, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
+    def change_hold(
+        name: str, recursive: bool, is_partial: bool, version: str | None, cluster: SelectedCluster, as_json: bool
+    ) -> None:
         def change(client: Client, one: names.Name) -> None:
             client.call(
                 method, f"{bucket_path(one.bucket)}/hold", query=_object_lock_query_params(one, bypass=False)
             ).body()
 
-        where = parse_object_or_prefix(name, version, recursive=recursive)
+        where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
         _apply_lock_change_to_versions(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
 
 
@@ -261,10 +277,8 @@ def _apply_lock_change_to_versions(
 
 
 def _versions_below_prefix(client: Client, prefix: names.Name) -> Iterator[names.Name]:
-    for page in listings.list_version_pages(client, prefix):
-        yield from (
-            names.Name(prefix.bucket, one.key, one.version_id) for one in page.versions if not one.delete_marker
-        )
+    versions = listings.select_versions(client, prefix)
+    return (names.Name(prefix.bucket, one.key, one.version_id) for one in versions if not one.delete_marker)
 
 
 def _print_bucket_lock(bucket: str, found: dict[str, Any], *, as_json: bool) -> None:

@@ -17,7 +17,10 @@ from api.cli.options import (
     SelectedCluster,
     SizeType,
     bypass_option,
+    parse_object_or_prefix,
+    partial_name_option,
     refuse_version_with_recursive,
+    require_recursive_for_partial_name,
     uses_object_port,
     version_option,
     warn,
@@ -218,9 +221,8 @@ def list_files_to_upload(
 @click.command()
 @click.argument("source", shell_complete=complete_object_name)
 @click.argument("target", default=".", shell_complete=complete_file)
-@click.option(
-    "-r", "--recursive", is_flag=True, help="Download all objects with the prefix SOURCE into the folder TARGET."
-)
+@click.option("-r", "--recursive", is_flag=True, help="Download the folder SOURCE into the folder TARGET.")
+@partial_name_option
 @version_option()
 @encryption_options()
 @uses_object_port
@@ -228,6 +230,7 @@ def get(
     source: str,
     target: str,
     recursive: bool,
+    is_partial: bool,
     version: str | None,
     encryption: dict[str, str],
     cluster: SelectedCluster,
@@ -246,15 +249,24 @@ def get(
         target,
         version,
         recursive=recursive,
+        is_partial=is_partial,
         as_json=as_json,
     )
 
 
 def download(
-    access: ConnectionSettings, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool
+    access: ConnectionSettings,
+    source: str,
+    target: str,
+    version: str | None,
+    *,
+    recursive: bool,
+    is_partial: bool,
+    as_json: bool,
 ) -> None:
-    """Download an object or a prefix, for `trilith get` and `trilith cp`."""
-    name = names.parse_name(source)
+    """Download an object or a folder, for `trilith get` and `trilith cp`."""
+    name = names.parse_name(source, is_partial=is_partial)
+    require_recursive_for_partial_name(recursive=recursive, is_partial=is_partial)
     if recursive and target == "-":
         raise click.UsageError("standard output (-) is not a directory; leave out --recursive")
     if not (recursive or name.key or target == "-"):
@@ -331,7 +343,7 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
 def list_downloadable_objects(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """Yield the objects that can be downloaded as files. This skips the empty objects whose keys end with a slash,
     which some programs store as folder markers."""
-    entries = listings.list_objects(client, name, checked=checked)
+    entries = listings.select_objects(client, name, checked=checked)
     return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
@@ -409,23 +421,30 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Sel
 
 @click.command()
 @click.argument("name", shell_complete=complete_object_name)
-@click.option("-r", "--recursive", is_flag=True, help="Delete all keys that begin with BUCKET/PREFIX.")
+@click.option("-r", "--recursive", is_flag=True, help="Delete the folder BUCKET/KEY with all its objects.")
+@partial_name_option
 @version_option("Delete this version permanently.")
 @bypass_option
 @uses_object_port
-def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: SelectedCluster, as_json: bool) -> None:
+def rm(
+    name: str,
+    recursive: bool,
+    is_partial: bool,
+    version: str | None,
+    bypass: bool,
+    cluster: SelectedCluster,
+    as_json: bool,
+) -> None:
     """Delete BUCKET/KEY. A missing key is not an error. With versioning, previous versions are kept.
 
-    With --recursive, a prefix without keys is not an error, and the command stops at the first key that it may not
+    With --recursive, a missing folder is not an error, and the command stops at the first key that it may not
     delete.
     """
-    refuse_version_with_recursive(version, recursive=recursive)
+    where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
     with cluster.client() as client:
+        targets = [where]
         if recursive:
-            where = names.parse_name(name)
-            targets = [names.Name(where.bucket, entry.key) for entry in listings.list_objects(client, where)]
-        else:
-            targets = [names.parse_name_with_key(name, version)]
+            targets = [names.Name(where.bucket, entry.key) for entry in listings.select_objects(client, where)]
         is_missing = not recursive and objects.is_missing(client, targets[0])
         removed = [] if is_missing else [*map(str, remove_objects(client, targets, bypass=bypass))]
     if is_missing:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from api.cli.grammar import CommandGroup
 from api.cli.lag import describe_replication_lag
-from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
+from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode
@@ -37,6 +37,7 @@ from api.protocols.rest.replication_schema import (
     VerifyRequest,
 )
 from cluster.errors import Refused, suppress_refused
+from cluster.folder_names import KeySelection
 from cluster.text import human_bytes, plural
 
 _NO_REPLICATION = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
@@ -80,7 +81,8 @@ def show(bucket: str, wait: bool, cluster: SelectedCluster, as_json: bool) -> No
 @replication.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("target", type=TEXT)
-@click.option("--prefix", type=PREFIX, help="Replicate only keys with this prefix.")
+@click.option("--prefix", type=PREFIX, help="Replicate only this folder, such as photos/.")
+@partial_name_option
 @click.option("--no-existing", is_flag=True, help="Replicate only new versions, not the existing ones.")
 @click.option(
     "--no-deletes",
@@ -93,6 +95,7 @@ def add(
     bucket: str,
     target: str,
     prefix: str | None,
+    is_partial: bool,
     no_existing: bool,
     no_deletes: bool,
     wait: bool,
@@ -104,9 +107,10 @@ def add(
     TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so the command
     enables it. If the rule already exists, versions that are missing at TARGET are sent again.
     """
+    prefix = KeySelection(prefix or "", is_partial).rule_prefix()
     client, name = cluster.client(), target.removeprefix(ARN_PREFIX)
     current = _fetch_replication(client, bucket)
-    rule = _new_replication_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
+    rule = _new_replication_rule(name, prefix, existing=not no_existing, markers=not no_deletes)
     _store_replication_and_enable_versioning(client, bucket, current, _config_with_rule(current.config, rule))
     if not no_existing and any(
         one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, uses_object_port
+from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, partial_name_option, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
 from api.client import listings, names, objects
@@ -45,15 +45,16 @@ from metaraft.protocol.search import ANY_VALUE, Filter
     metavar="TYPE",
     help="Only objects with this content type, such as image/png or 'image/*'.",
 )
+@partial_name_option
 @uses_object_port
-def find(where: str, cluster: SelectedCluster, as_json: bool, **conditions: Any) -> None:
+def find(where: str, is_partial: bool, cluster: SelectedCluster, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size, age, tags, metadata and type.
 
     Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY per line. In --tag and --meta, a
     KEY without a value matches every value. The command fails at the end if you may not read the tags or metadata of
     some objects.
     """
-    name, wanted, denied = names.parse_name(where), _build_search_filter(**conditions), 0
+    name, wanted, denied = names.parse_name(where, is_partial=is_partial), _build_search_filter(**conditions), 0
     found: list[ObjectEntry] = []
     for page in search_objects(cluster.client(), name, wanted):
         denied += page.denied
@@ -99,15 +100,20 @@ def _parse_key_value_pairs(option: str, given: tuple[str, ...]) -> dict[str, str
 
 @click.command()
 @click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_object_name)
+@partial_name_option
 @uses_object_port
-def du(where: str, cluster: SelectedCluster, as_json: bool) -> None:
+def du(where: str, is_partial: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.
 
     Without an argument, the command shows each bucket, including previous versions. With BUCKET[/PREFIX], it shows each
     folder and object directly below the prefix, without previous versions. Replicas are not counted.
     """
     with cluster.client() as client:
-        counts, sizes = _usage_by_folder(client, names.parse_name(where)) if where else _usage_by_bucket(client)
+        counts, sizes = (
+            _usage_by_folder(client, names.parse_name(where, is_partial=is_partial))
+            if where
+            else _usage_by_bucket(client)
+        )
     rows: list[dict[str, Any]] = [
         {"name": name, "objects": counts[name], "bytes": sizes[name]} for name in sorted(counts)
     ]
@@ -132,7 +138,7 @@ def _usage_by_folder(client: Client, where: names.Name) -> tuple[Counter[str], C
     """Return the object count and total size of each folder and object directly below a prefix."""
     counts, sizes = Counter[str](), Counter[str]()
     start = where.key.rfind("/") + 1
-    for entry in listings.list_objects(client, where):
+    for entry in listings.select_objects(client, where):
         head, slash, _ = entry.key[start:].partition("/")
         level = f"{where.bucket}/{entry.key[:start]}{head}{slash}"
         counts[level] += 1

@@ -4,7 +4,13 @@ name."""
 import click
 import msgspec
 
-from api.cli.options import SelectedCluster, parse_object_or_prefix, uses_object_port, version_option
+from api.cli.options import (
+    SelectedCluster,
+    parse_object_or_prefix,
+    partial_name_option,
+    uses_object_port,
+    version_option,
+)
 from api.cli.output import print_json
 from api.cli.shell.names import complete_object_name
 from api.client import listings, names
@@ -26,11 +32,20 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
     help="Number of days for which the object stays readable.",
 )
 @click.option("-r", "--recursive", is_flag=True, help="Thaw all archived objects below BUCKET/PREFIX.")
+@partial_name_option
 @version_option()
 @uses_object_port
-def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
+def thaw(
+    name: str,
+    days: int,
+    recursive: bool,
+    is_partial: bool,
+    version: str | None,
+    cluster: SelectedCluster,
+    as_json: bool,
+) -> None:
     """Make an object in an archive storage class readable for a number of days."""
-    where = parse_object_or_prefix(name, version, recursive=recursive)
+    where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
     with cluster.client() as client:
         count, until = (
             _restore_archived_prefix(client, where, days)
@@ -58,7 +73,7 @@ def _restore_archived_prefix(client: Client, prefix: names.Name, days: int) -> t
     """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
     expires."""
     count, first = 0, None
-    for entry in listings.list_objects(client, prefix):
+    for entry in listings.select_objects(client, prefix):
         if entry.storage_class is msgspec.UNSET:  # the STANDARD class, which is never an archive
             continue
         try:

@@ -3,7 +3,7 @@
 import click
 
 from api.cli.grammar import CommandGroup
-from api.cli.options import BUCKET, SelectedCluster, uses_object_port
+from api.cli.options import BUCKET, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import listings, names
@@ -18,10 +18,11 @@ def uploads() -> None:
 
 @uploads.command("list")
 @click.argument("name", shell_complete=complete_object_name)
+@partial_name_option
 @uses_object_port
-def ls(name: str, cluster: SelectedCluster, as_json: bool) -> None:
+def ls(name: str, is_partial: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """List the unfinished uploads in BUCKET[/PREFIX], with their creation time, id and key."""
-    found = listings.list_uploads(cluster.client(), names.parse_name(name))
+    found = listings.select_uploads(cluster.client(), names.parse_name(name, is_partial=is_partial))
     if as_json:
         print_json({"uploads": list(found)})
         return

@@ -1,16 +1,16 @@
 """`trilith watch`: prints the changes of a bucket as they happen."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import click
 import msgspec
 
-from api.cli.options import SelectedCluster, uses_object_port
+from api.cli.options import SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_message
 from api.cli.shell.names import complete_object_name
 from api.cli.times import parse_time_and_print_interpretation
-from api.client import names
+from api.client import listings, names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
@@ -33,16 +33,20 @@ _RETRY_S = 1.0
     ),
 )
 @click.option("--no-wait", is_flag=True, help="Exit after printing the changes that have happened so far.")
+@partial_name_option
 @uses_object_port
-def watch(name: str, since: str | None, no_wait: bool, cluster: SelectedCluster, as_json: bool) -> None:
+def watch(
+    name: str, since: str | None, no_wait: bool, is_partial: bool, cluster: SelectedCluster, as_json: bool
+) -> None:
     """Print the changes of a bucket's objects as they happen.
 
     The command turns on the bucket's change feed if necessary. No change is missed while the cluster is unreachable.
     With --json, each change is one line, which includes the cursor for --since.
     """
-    where = names.parse_name(name)
+    where = names.parse_name(name, is_partial=is_partial)
     with cluster.client() as client:
-        for change in _follow_changes(client, where, _fetch_first_change_page(client, where, since), waits=not no_wait):
+        changes = _follow_changes(client, where, _fetch_first_change_page(client, where, since), waits=not no_wait)
+        for change in _without_siblings(client, where, changes):
             click.echo(printable_json(msgspec.json.encode(change)) if as_json else _format_change(change))
 
 
@@ -102,6 +106,18 @@ def _follow_changes(client: Client, where: names.Name, page: ChangePage, *, wait
             time.sleep(_RETRY_S)
         else:
             yield from page.changes
+
+
+def _without_siblings(client: Client, where: names.Name, changes: Iterable[ChangeEntry]) -> Iterator[ChangeEntry]:
+    """Yield the changes of the keys that the name selects. Raises Refused (PartialName) if a sibling changes before the
+    object or the folder is known to exist."""
+    exists = False
+    for change in changes:
+        if where.selection.selects(change.key):
+            yield change
+        elif not (exists or listings.is_object_or_folder(client, where)):
+            raise where.selection.only_siblings_error(change.key)
+        exists = True
 
 
 def _fetch_change_page(client: Client, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:

@@ -45,7 +45,7 @@ def run_check(
     An interrupted check with the same options is resumed. Raises Refused (NoSuchBucket) if the request specifies an
     unknown bucket.
     """
-    options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair))
+    options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair, bool(request.partial_name)))
     with open_saved_progress(config.path(config.run), options, restart=request.restart) as marks:
         if marks.continued_ms:
             observer.notice(
@@ -54,7 +54,8 @@ def run_check(
             )
         reading = None
         if request.read is not None:
-            reading = _verify_replicas(config, parse_name(request.read) if request.read else None, marks, observer)
+            scope = parse_name(request.read, is_partial=bool(request.partial_name)) if request.read else None
+            reading = _verify_replicas(config, scope, marks, observer)
         counters = marks.load("counters", WrongCounters) or compare_counters(config)
         marks.update("counters", counters)
 

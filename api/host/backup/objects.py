@@ -214,16 +214,29 @@ class BackupRunReader:
             key, revision = page.next_after
             query = replace(query, after_key=key, after_revision=revision, limit=min(1000, 4 * query.limit))
 
-    def matching_versions(self, name: Name) -> Iterator[list[ListedVersion]]:
-        """Yield the versions of the key `name`, or of each key with that prefix if no key matches exactly, one list per
-        key.
+    def select_versions(self, name: Name) -> Iterator[ListedVersion]:
+        """Yield the versions of the keys that a name selects. Raises Refused (PartialName) if it matches only
+        siblings."""
+        return name.selection.entries(lambda prefix: self.versions(Name(name.bucket, prefix)))
 
-        Raises Refused (NotInBackup) if nothing matches.
+    def select_objects(self, name: Name, delimiter: str) -> Iterator[SavedObject]:
+        """Yield the current objects and the folders that a name selects. Raises Refused (PartialName) if it matches
+        only siblings."""
+        for one in name.selection.entries(lambda prefix: self.objects(Name(name.bucket, prefix), delimiter)):
+            if delimiter and not name.selection.is_prefix and one.key != name.key:
+                yield SavedObject(name.selection.folder)
+                return
+            yield one
+
+    def matching_versions(self, name: Name) -> Iterator[list[ListedVersion]]:
+        """Yield the versions of the key `name`, or else of each key that the name selects, one list per key.
+
+        Raises Refused if nothing matches (NotInBackup), or only siblings match (PartialName).
         """
-        versions = self.versions(name)
+        versions = self.versions(name) if name.version is not None else self.select_versions(name)
         first = next(versions, None)
         versions = chain([first], versions) if first else versions
-        if name.version is not None or (first and first.key == name.key and not name.key.endswith("/")):
+        if name.version is not None or (first and first.key == name.key and not name.selection.is_prefix):
             own = takewhile(lambda one: one.key == name.key, versions)
             if found := [one for one in own if name.version in (None, version_id_of(one))]:
                 return iter([found])

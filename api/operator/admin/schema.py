@@ -101,14 +101,16 @@ class DriveChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The options of `trilith check`.
 
-    `read` selects the objects whose stored bytes are verified: BUCKET[/PREFIX], or empty for all objects. An
-    interrupted check with the same options is resumed, unless `restart` is true.
+    `read` selects the objects whose stored bytes are verified: BUCKET[/PREFIX], or empty for all objects. PREFIX is
+    a folder or an object, or with `partial_name` any beginning of keys. An interrupted check with the same options is
+    resumed, unless `restart` is true.
     """
 
     read: Annotated[str, msgspec.Meta(max_length=1100, pattern=r"^([^./\x00][^\x00]*)?$")] | None = None
     repair: bool = False
     format: Literal["text", "json"] = "text"
     restart: bool = False
+    partial_name: bool | msgspec.UnsetType = msgspec.UNSET  # omitted, because older hosts refuse unknown fields
 
 
 type CheckState = Literal["ok", "differences", "incomplete"]

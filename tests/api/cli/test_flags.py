@@ -67,11 +67,12 @@ MEANINGS = """
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | backup mv replication
 --origin              | where the other site reaches this cluster       | edge standby
+--partial-name        | also keys that only begin with the name         | *
 --password-file       | the secret for signing in at a target           | notification target
 --permissions         | what it may do in a --bucket                    | group key user
 --plan                | print what would happen, and change nothing     | *
 --port                | the number of the object port                   | backup edge init recover up
---prefix              | only keys that begin with this                  | bucket lifecycle notification replication
+--prefix              | only the keys of this folder                    | bucket lifecycle notification replication
 --public              | let everybody read the objects                  | share website
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
 --quota               | the most bytes                                  | bucket user

@@ -71,7 +71,7 @@ async def test_a_capture_of_the_commands_has_no_secret(tmp_path):
         relayed(access.endpoint, capture) as operator,
     ):
         await trilith("put", str(file), "default/a ü+%2F", "--customer-key", str(key), "--endpoint", objects)
-        await trilith("ls", "default/a ü", "--endpoint", objects)
+        await trilith("ls", "default/a ü", "--partial-name", "--endpoint", objects)
         user = await trilith("user", "add", "ann", "--json", "--endpoint", operator)
         edge = await trilith("edge", "add", "far", "--origin", objects, "--json", "--endpoint", operator)
     assert all(line in capture for line in (b"PUT /buckets/", b"-customer-key:", b"POST /users", b"POST /edges"))

@@ -23,7 +23,8 @@ def notify_a_target(visitor: Visitor) -> None:
 
         visitor.go("settings/default")
         visitor.press("Add a notification")
-        visitor.field("Keys that begin with").fill("<b>")
+        visitor.field("Only this folder").fill("<b>")
+        visitor.field("Include all keys that begin with this name").check()
         visitor.audit()
         visitor.finish("New notification", "Add the notification")
         visitor.see("Created, Deleted, Expired in <b>*")

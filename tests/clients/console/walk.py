@@ -170,7 +170,7 @@ def change_settings(visitor: Visitor) -> None:
 def set_lifecycle(visitor: Visitor) -> None:
     """A lifecycle rule is tried, added, disabled and removed."""
     visitor.press("Add a rule")
-    visitor.field("Keys that begin with").fill("<b>logs/")
+    visitor.field("Only this folder").fill("<b>logs")
     visitor.field("Delete objects after (days)").fill("30")
     visitor.field("Name").fill("logs")
     visitor.press("Preview")

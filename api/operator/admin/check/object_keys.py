@@ -67,7 +67,9 @@ async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None)
     query = FindOutdatedKeys(used, named=True, bucket_id=bucket_id, prefix="" if scope is None else scope.key)
     admin.progress.start("decrypting keys", None)
     async for page in meta.pages(query, throttled):
-        waiting = iter([(one, page.rows[row]) for row, one in page.names.items()])
+        waiting = iter(
+            [(one, page.rows[row]) for row, one in page.names.items() if not scope or scope.selection.selects(one.key)]
+        )
         async with open_unwrapping_nursery() as nursery:
             for _ in range(CONCURRENT_REWRAPS):
                 nursery.start_soon(decrypt_waiting_keys, waiting)

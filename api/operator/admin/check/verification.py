@@ -34,6 +34,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
+from metaraft.protocol.queries.objects import ListVersions
 
 REMEMBERED_MAX = 1_000_000
 """The maximum number of chunks that are kept in memory (about 200 MB).
@@ -116,8 +117,10 @@ class Verification:
     async def run(self) -> None:
         """Verify all replicas in the selected bucket and prefix (`scope`), or in the whole cluster.
 
-        Raises Refused (NoSuchBucket) if the selected bucket does not exist, and the errors of the metadata client.
+        Raises Refused (NoSuchBucket) if the selected bucket does not exist, Refused (PartialName) if the name matches
+        only siblings, and the errors of the metadata client.
         """
+        await self._refuse_only_siblings()
         disks = disk_states((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""
         old = self._bookmarks.load("read", _VerificationProgress)
@@ -140,6 +143,17 @@ class Verification:
                 "read", _VerificationProgress(disks, self.total, cursor, self.read, self._unread, *faults)
             )
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
+
+    async def _refuse_only_siblings(self) -> None:
+        if (scope := self._scope) is None or scope.selection.is_prefix:
+            return
+        first_keys = [
+            one.key
+            for prefix in (scope.key, scope.selection.folder)
+            for one in (await self._meta.read(ListVersions(scope.bucket, prefix, limit=1))).versions
+        ]
+        if first_keys and not any(map(scope.selection.selects, first_keys)):
+            raise scope.selection.only_siblings_error(first_keys[0])
 
     async def _count_bytes_to_verify(self) -> int:
         self._progress.start("counting", None)
@@ -254,7 +268,8 @@ class Verification:
         bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
         listed, query = self._listed, ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
         async for page in self._meta.pages(query, throttled):
-            new = {(one.scheme, chunk_id) for one in page.references for chunk_id in one.chunk_ids} - listed
+            selected = (one for one in page.references if scope.selection.selects(one.key))
+            new = {(one.scheme, chunk_id) for one in selected for chunk_id in one.chunk_ids} - listed
             if len(listed) < REMEMBERED_MAX:
                 listed |= new
             chunks: list[ListedChunk] = []

@@ -12,8 +12,9 @@ from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.client.terminal import print_json, print_line, print_message
 from api.operator.declarations.file.reading import read_declaration
+from api.operator.declarations.file.rule_prefixes import refuse_new_unclear_prefixes
 from api.operator.declarations.file.writing import format_inline_toml
-from api.operator.declarations.schema import APPLY_S_MAX, SECRET_FIELDS, ApplyResult, Change
+from api.operator.declarations.schema import APPLY_S_MAX, SECRET_FIELDS, ApplyResult, Change, ExportResult
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 
@@ -26,8 +27,11 @@ def apply_declaration_file(
     """Read a declaration file, apply it through the operator port, and print the result. Exits if the file is
     invalid."""
     try:
-        declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
+        (declaration, unclear), path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
         with long_timeout_client(find_port()) as client:
+            if unclear:
+                stored = decode(client.call("GET", "/declaration"), ExportResult).declaration
+                refuse_new_unclear_prefixes(unclear, stored)
             try:
                 applied = decode(client.send_json("POST", path, declaration), ApplyResult)
             except KeyboardInterrupt:

@@ -18,6 +18,7 @@ from api.client.value_warnings import (
     size_unit_warning,
     suffix_warning,
 )
+from api.operator.declarations.file.rule_prefixes import RulePrefix, take_partial_names
 from api.operator.declarations.schema import (
     SECRET_FIELDS,
     Declaration,
@@ -34,8 +35,9 @@ _SECRET_REFERENCE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file
 """Matches the syntax with which other programs reference a secret, so that it is not mistaken for the secret itself."""
 
 
-def read_declaration(file: str) -> Declaration:
-    """Read and validate the declaration in a file, or on standard input if `file` is `-`.
+def read_declaration(file: str) -> tuple[Declaration, list[RulePrefix]]:
+    """Read and validate the declaration in a file, or on standard input if `file` is `-`. Also return the prefixes of
+    rules that match siblings without saying so.
 
     Raises Refused if the file is invalid (InvalidDeclaration) or empty (EmptyFile), and OSError if it cannot be read.
     """
@@ -66,11 +68,12 @@ def read_declaration(file: str) -> Declaration:
             return {name: resolve_sources(inner, *path, name) for name, inner in value.items()}
         return value
 
+    unclear = take_partial_names(values)
     declaration: Declaration = resolve_sources(parse_declaration(values))
     raise_if_problems(problems)
     for warning in _find_value_warnings(values):
         print_message(f"warning: {escape_for_terminal(warning)}")
-    return declaration
+    return declaration, unclear
 
 
 def _find_value_warnings(value: Any, *path: str) -> Iterator[str]:

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from api.operator.declarations.file.rule_prefixes import mark_partial_names
 from api.operator.declarations.schema import SECRET_FIELDS, Declaration
 from cluster.disk import write_file
 lazy from cluster.local.sudo import needs_root_to_write, write_file_as_root
@@ -20,7 +21,7 @@ _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 def format_toml(declaration: Declaration) -> str:
     """Format a declaration as TOML, with a table for each resource and for each of its rules."""
     sections = [_FILE_HEADER]
-    for kind, tables in msgspec.to_builtins(declaration).items():
+    for kind, tables in mark_partial_names(msgspec.to_builtins(declaration)).items():
         for name, fields in tables.items():
             table_name = f"{kind}.{_format_key(name)}"
             lists = {key: rules for key, rules in fields.items() if isinstance(rules, list) and _are_toml_tables(rules)}

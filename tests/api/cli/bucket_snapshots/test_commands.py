@@ -30,7 +30,9 @@ async def test_snapshots_are_taken_listed_compared_and_removed():
         assert f"  {kept}\n" in (await trilith("bucket", "show", "photos")).stdout
         lines = (await trilith("bucket", "diff", "photos", "2h")).stdout.splitlines()
         assert lines == ["added    added\\x1b", "changed  changed", "deleted  deleted", "1 added, 1 changed, 1 deleted"]
-        found = json.loads((await trilith("bucket", "diff", "photos", "2h", "--prefix", "del", "--json")).stdout)
+        found = json.loads(
+            (await trilith("bucket", "diff", "photos", "2h", "--prefix", "del", "--partial-name", "--json")).stdout
+        )
         assert [(one["key"], one["new"]) for one in found["differences"]] == [("deleted", None)]
         assert (await trilith("bucket", "diff", "photos", "2h", "2h")).stdout == "no differences\n"
 

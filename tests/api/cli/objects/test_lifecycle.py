@@ -108,7 +108,7 @@ async def test_rules_are_added_shown_and_removed(tmp_path):
         await lifecycle("list", code=3)
         await lifecycle("set", str(tmp_path / "saved"))
         assert json.loads(await lifecycle("list", "--json"))["config"] == json.loads(saved)["config"]
-        for wrong in ((), ("--prefix", "a"), ("--expire-days", "0"), (str(tmp_path / "saved"), "--prefix", "a")):
+        for wrong in ((), ("--prefix", "a/"), ("--expire-days", "0"), (str(tmp_path / "saved"), "--prefix", "a")):
             await lifecycle("set", *wrong, code=2)
         assert "--prefix is empty" in await lifecycle("set", "--expire-days", "1", "--prefix", "", code=2)
 

@@ -339,7 +339,7 @@ async def test_objects_are_found_and_counted(tmp_path: Path) -> None:
             (("--newer", "1d", "--match", "b*"), ["in/deep/b ü.txt"]),
         ):
             assert (await trilith("find", "default", *words)).stdout.splitlines() == [f"default/{key}" for key in keys]
-        found = json.loads((await trilith("find", "default/in/d", "--json")).stdout)["objects"]
+        found = json.loads((await trilith("find", "default/in/d", "--partial-name", "--json")).stdout)["objects"]
         assert [entry["size"] for entry in found] == [15_000]
         facts = json.loads((await trilith("du", "default/in/", "--json")).stdout)
         assert facts["total"] == {"objects": 2, "bytes": 15_003}

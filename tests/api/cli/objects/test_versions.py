@@ -43,7 +43,7 @@ def test_versions_are_listed_with_their_ids_page_by_page() -> None:
         [WHEN, "deleted", "00fe", "c"],
     ]
     with scripted(first, last) as script:
-        shown = json.loads(run_on(script, "ls", "-r", "--versions", "box/a", "--json").stdout)
+        shown = json.loads(run_on(script, "ls", "-r", "--versions", "box/a", "--partial-name", "--json").stdout)
     assert "GET /buckets/box/versions?limit=1000&prefix=a" in requests(script)
     assert [each["version_id"] for each in shown["versions"]] == ["00ff", "null", "00fe"]
     assert shown["prefixes"] == ["b/"]
@@ -86,7 +86,7 @@ def test_contradictory_and_invalid_options_are_usage_errors(words: tuple[str, ..
 def test_uploads_are_listed_and_aborted() -> None:
     entry = {"upload_id": "cafe", "bucket": "box", "key": "a ü", "created": WHEN}
     with scripted(json_response(uploads=[entry], **NOTHING)) as script:
-        assert run_on(script, "uploads", "ls", "box/a").stdout == f"{WHEN}  cafe  a ü\n"
+        assert run_on(script, "uploads", "ls", "box/a", "--partial-name").stdout == f"{WHEN}  cafe  a ü\n"
     assert requests(script) == ["GET /buckets/box/uploads?limit=1000&prefix=a"]
     with scripted(json_response(uploads=[entry], **NOTHING)) as script:
         assert json.loads(run_on(script, "uploads", "ls", "box", "--json").stdout) == {"uploads": [entry]}

@@ -219,7 +219,7 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         public = Public(cluster, edge)
         await cluster.put("/objects/a", CONTENT)
         await cluster.put("/objects/an%20inline", b"x")
-        warmed = await trilith("edge", "warm", f"http://127.0.0.1:{edge.port}", "default/a", "--json")
+        warmed = await trilith("edge", "warm", f"http://127.0.0.1:{edge.port}", "default/a", "--partial-name", "--json")
         assert json.loads(warmed.stdout) == {"objects": 1, "bytes": len(CONTENT), "errors": []}
         assert "detail=hit" in (await edge.get("/objects/a")).headers["cache-status"]
         assert "not an edge" in (await trilith("edge", "warm", edge.hosts[0].url, "default", code=5)).stderr

@@ -203,7 +203,9 @@ async def test_only_a_lifecycle_rule_for_the_restored_keys_is_named(tmp_path):
         rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>".encode()
         await blocking(put_object_subresource, s3, "/default", {"lifecycle": ""}, rules)
         assert (await get(site, "default/a", "--into", "default"))["notes"] == []
-        assert "may delete the objects again" in (await get(site, "default/t", "--into", "default"))["notes"][0]
+        assert (await get(site, "default/t", "--into", "default", code=1))["error"]["code"] == "PartialName"
+        done = await get(site, "default/t", "--partial-name", "--into", "default")
+        assert "may delete the objects again" in done["notes"][0]
 
 
 async def test_a_private_object_goes_into_a_public_bucket_only_if_allowed(tmp_path):

@@ -46,6 +46,16 @@ IMPOSSIBLE = {
 }
 
 
+async def test_a_new_rule_needs_a_folder_or_a_partial_name(tmp_path):
+    rule = '[[bucket.data.lifecycle]]\nexpire_days = 1\nprefix = "logs"\n'
+    async with running_site(tmp_path) as site:
+        assert "or add partial_name = true" in (await site.apply(rule, code=1)).stderr
+        assert "partial_name" in (await site.apply(rule + "partial_name = 1", code=1)).stderr
+        await site.apply(rule + "partial_name = true")
+        assert "partial_name = true" in await site.export()
+        assert (await site.apply(rule)).stdout == "nothing to change\n"
+
+
 async def put_status(site, secret):
     key = {"authorization": f"Bearer app-key:{secret}"}
     return (await site.cluster.call("PUT", "/buckets/photos/objects/a", b"a", key=key)).status
@@ -201,7 +211,7 @@ def test_a_mistake_in_the_file_is_refused_with_its_place(tmp_path, text, reason)
 def test_files_are_found_beside_the_file_and_may_come_from_windows(tmp_path):
     (tmp_path / "site.toml").write_bytes('[key.a]\r\nsecret = { file = "secret" }\r\n'.encode("utf-16"))
     (tmp_path / "secret").write_bytes("sesame\r\n".encode("utf-8-sig"))
-    assert read_declaration(str(tmp_path / "site.toml")).key["a"].secret == "sesame"
+    assert read_declaration(str(tmp_path / "site.toml"))[0].key["a"].secret == "sesame"
 
 
 async def test_an_interrupted_command_says_that_the_cluster_may_go_on(tmp_path, monkeypatch):

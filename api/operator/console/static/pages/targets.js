@@ -5,6 +5,7 @@ import { html, useState } from "../vendor/preact.js";
 import { callApi, queryString } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
 import { Badge, CopyField, Empty, WhenLoaded, useLoaded } from "../parts/fields.js";
+import { FolderField } from "../parts/folder_field.js";
 import { duration, formatCount, relativeTime } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { notify, notifyError } from "../parts/notices.js";
@@ -139,7 +140,7 @@ function NewRule({ targets, onAdd, onClose }) {
       <fieldset><legend>Events</legend><div class="choices">
         ${EVENTS.map(([value, text, isDefault]) => html`<label><input type="checkbox" name="events" value=${value} defaultChecked=${isDefault} /> ${text}</label>`)}
       </div></fieldset>
-      <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+      <${FolderField} />
       <label>Keys that end with<input name="suffix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
     <//>
   `;

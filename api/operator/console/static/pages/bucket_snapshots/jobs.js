@@ -4,6 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi, queryString } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
 import { Badge, ObjectErrors, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { FolderField } from "../../parts/folder_field.js";
 import { formatCount, plural, relativeTime, toSentence } from "../../parts/format.js";
 import { notifyError } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
@@ -57,7 +58,7 @@ export function Restore({ bucket, point, folder = "", onStart, onClose }) {
   const plan = useLoaded((signal) => loadPlan(bucket, job, signal), [JSON.stringify(job)]);
   return html`
     <${FormDialog} wide title=${`Restore ${bucket} to ${pointName(point)}`} action="Restore" onSubmit=${() => callApi("POST", bucketPath(bucket, "/jobs"), job).then(onStart)} onClose=${onClose}>
-      <label>Only keys that begin with<input value=${prefix} placeholder="The whole bucket" onInput=${(event) => setPrefix(event.target.value)} /></label>
+      <${FolderField} initial=${folder} onChange=${setPrefix} />
       <label><input type="checkbox" role="switch" checked=${keepsNew} onChange=${(event) => setKeepsNew(event.target.checked)} /> Keep objects that were created since</label>
       <${WhenLoaded} loaded=${plan}>${(found) => html`<${Plan} ...${found} />`}<//>
       <p class="muted">A snapshot of the current state is taken first, so that you can undo the restore.</p>
@@ -70,7 +71,7 @@ export function Clone({ bucket, point, onStart, onClose }) {
   return html`
     <${FormDialog} title=${`Clone ${pointName(point)}`} action="Clone" onSubmit=${start} onClose=${onClose}>
       <label>Name of the new bucket<input name="name" required minlength="3" maxlength="63" autofocus /></label>
-      <label>Only keys that begin with<input name="prefix" placeholder="The whole bucket" /></label>
+      <${FolderField} />
       <p class="muted">The new bucket is private and writable. It shares the stored content with ${bucket}, so nothing is copied.</p>
     <//>
   `;

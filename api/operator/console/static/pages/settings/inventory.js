@@ -4,6 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi } from "../../parts/api.js";
 import { Confirm, FormDialog } from "../../parts/dialog.js";
 import { Section, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { FolderField, describePrefix } from "../../parts/folder_field.js";
 import { fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify, notifyError } from "../../parts/notices.js";
@@ -12,7 +13,7 @@ import { routeUrl } from "../../parts/route.js";
 const ARN = "arn:aws:s3:::";
 
 function summary({ IncludedObjectVersions, Filter, IsEnabled, Schedule, Destination }) {
-  const what = `${IncludedObjectVersions === "All" ? "all versions" : "the objects"}${Filter?.Prefix ? ` in ${Filter.Prefix}` : ""}`;
+  const what = `${IncludedObjectVersions === "All" ? "all versions" : "the objects"}${Filter?.Prefix ? ` ${describePrefix(Filter.Prefix)}` : ""}`;
   return `${what}, ${IsEnabled ? Schedule.Frequency.toLowerCase() : "on request"}, to the bucket ${Destination.S3BucketDestination.Bucket.slice(ARN.length)}`;
 }
 
@@ -68,7 +69,7 @@ export function Inventories({ bucket }) {
             <label>Name<input name="id" required defaultValue="default" maxlength="64" spellcheck="false" autocapitalize="off" /></label>
             <label>Reports<select name="frequency"><option>Daily</option><option>Weekly</option><option value="">On request</option></select></label>
           </div>
-          <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+          <${FolderField} />
           <label><input type="checkbox" name="versions" /> Include previous versions and delete markers</label>
         <//>
       `}

@@ -4,6 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi, queryString } from "../../parts/api.js";
 import { Confirm, FormDialog } from "../../parts/dialog.js";
 import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { FolderField, describePrefix } from "../../parts/folder_field.js";
 import { formatCount, formatSize, plural, relativeTime } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify, notifyError } from "../../parts/notices.js";
@@ -19,7 +20,7 @@ const CLASSES = ["STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR
 function describeFilter(rule) {
   const { Prefix, Tag, Tags = Tag ? [Tag] : [], ObjectSizeGreaterThan: above, ObjectSizeLessThan: below } = rule.Filter?.And ?? rule.Filter ?? rule;
   return [
-    Prefix ? `Objects in ${Prefix}` : "All objects",
+    Prefix ? `Objects ${describePrefix(Prefix)}` : "All objects",
     ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
     above !== undefined && `above ${formatSize(above)}`,
     below !== undefined && `below ${formatSize(below)}`,
@@ -90,7 +91,7 @@ function NewRule({ bucket, classes, onAdd, onClose }) {
   const Days = (name, label, max) => html`<label>${label}<input type="number" name=${name} min="1" max=${max} onInput=${() => setOutcome("")} /></label>`;
   return html`
     <${FormDialog} title="New rule" action="Add the rule" onSubmit=${(form) => onAdd(ruleOf(form))} onClose=${onClose}>
-      <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" onInput=${() => setOutcome("")} /></label>
+      <${FolderField} onChange=${() => setOutcome("")} />
       ${Days("days", "Delete objects after (days)")}
       ${Days("noncurrent", "Remove previous versions after (days)")}
       ${Days("keep", "Previous versions to keep", 100)}

@@ -4,6 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi } from "../../parts/api.js";
 import { Confirm, FormDialog } from "../../parts/dialog.js";
 import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { FolderField, describePrefix } from "../../parts/folder_field.js";
 import { duration, formatCount, formatSize, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify } from "../../parts/notices.js";
@@ -21,7 +22,7 @@ const statusField = (isOn) => ({ Status: isOn ? "Enabled" : "Disabled" });
 function describeScope(rule) {
   const { Prefix, Tag, Tags = Tag ? [Tag] : [] } = rule.Filter?.And ?? rule.Filter ?? rule;
   return [
-    Prefix ? `Objects in ${Prefix}` : "All objects",
+    Prefix ? `Objects ${describePrefix(Prefix)}` : "All objects",
     ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
     (!rule.Filter || rule.DeleteMarkerReplication?.Status === "Enabled") && "and their deletions",
   ].filter(Boolean).join(" ");
@@ -121,7 +122,7 @@ export function Replication({ bucket }) {
       ${isAdding && html`
         <${FormDialog} title="Replicate to a target" action="Replicate" onSubmit=${(form) => save((rules) => withRule(rules, form))} onClose=${() => setAdding(false)}>
           <label>Target<input name="target" required spellcheck="false" autocapitalize="off" /><small>An administrator adds targets on the Targets page, or with <code>trilith target add</code>.</small></label>
-          <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+          <${FolderField} />
           <label><input type="checkbox" name="existing" checked /> Replicate existing objects</label>
           <label><input type="checkbox" name="markers" checked /> Replicate deletions</label>
         <//>
