@@ -52,7 +52,9 @@ class RestDialect:
     def completion_request(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
         """Return the path and the body of the request that completes a multipart upload whose parts have the MD5s
         `digests`."""
-        return f"{paths.upload_path(self._bucket, upload_id)}?key={quote(key, safe='')}", b""
+        parts = [{"number": number, "etag": digest.hex()} for number, digest in enumerate(digests, 1)]
+        path = f"{paths.upload_path(self._bucket, upload_id)}?key={quote(key, safe='')}"
+        return path, msgspec.json.encode({"parts": parts})
 
     def listing_path(self, prefix: str) -> str:
         return f"{paths.bucket_path(self._bucket)}/objects?prefix={quote(prefix, safe='')}"

@@ -66,7 +66,8 @@ class Bucket:
         for number, first in enumerate(range(0, self.mibs["parts"], PART_MIB), 1):
             path = f"/buckets/default/uploads/{upload}/parts/{number}?key=parts"
             self._put(path, "parts", range(first, first + PART_MIB))
-        assert self.http("POST", f"/buckets/default/uploads/{upload}?key=parts").status in (200, 201)
+        size = b'{"size": %d}' % (number * PART_MIB << 20)
+        assert self.http("POST", f"/buckets/default/uploads/{upload}?key=parts", size).status in (200, 201)
 
     def _put(self, path, key, numbers):
         body = (block(key, number) for number in numbers)

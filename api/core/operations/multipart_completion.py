@@ -88,6 +88,29 @@ def check_part_order(requested_parts: Sequence[RequestedPart]) -> None:
         last = part.number
 
 
+def check_no_part_missing(heads: Sequence[PartHead], size: int | None, *, part_bytes_min: int) -> None:
+    """Check that the uploaded parts are the whole object, for a request that does not list its parts.
+
+    A missing last part leaves no gap. So without the object's `size`, the part with the highest number must be too
+    small to precede another part, or smaller than the one size that all other parts have. Raises Refused (MissingPart)
+    otherwise.
+    """
+    for number, head in enumerate(heads, 1):
+        if head.number != number:
+            raise Refused(
+                "MissingPart",
+                f"part {number} has not arrived, but part {head.number} has; upload the missing part, or list the "
+                "object's parts in the field `parts`",
+            )
+    *others, last = (head.size for head in heads)
+    if size is None and last >= part_bytes_min and not (len(set(others)) == 1 and last < others[0]):
+        raise Refused(
+            "MissingPart",
+            f"part {len(heads)} has the size of a full part, so a later part may be missing; give the object's size "
+            "in the field `size`, or list its parts in the field `parts`",
+        )
+
+
 def object_etag(requested_parts: Sequence[RequestedPart]) -> str:
     """Return the ETag of the object that consists of these parts. Raises Refused (InvalidPart) if the ETag of a part is
     malformed."""

@@ -22,6 +22,7 @@ from api.core.operations.commits import Commits
 from api.core.operations.multipart_completion import (
     ExpectedObject,
     check_checksum_type,
+    check_no_part_missing,
     check_part_order,
     object_checksums,
     object_etag,
@@ -143,7 +144,7 @@ class Uploads:
         content: tuple[object, ...] = (),
     ) -> WriteResult:
         """Complete an upload with `parts`, whose numbers must ascend, and discard all other parts. If `parts` is None,
-        use all parts.
+        use all parts, provided that none is missing (`check_no_part_missing`).
 
         `size`, `checksum` and `checksum_type` are what the client expects of the entire object; a composite checksum
         comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result. If a
@@ -152,9 +153,9 @@ class Uploads:
         `encryption` has the client's SSE-C key. An SSE-C upload can be completed without the key, unless the upload or
         the request has a checksum of the object. The parts are then matched by ETag, and the object gets no checksum.
 
-        Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall,
-        InvalidRequest, BadDigest, PreconditionFailed), and Unavailable (UploadChanged) if the parts changed during
-        every attempt. An error leaves the upload unchanged.
+        Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, MissingPart,
+        EntityTooSmall, InvalidRequest, BadDigest, PreconditionFailed), and Unavailable (UploadChanged) if the parts
+        changed during every attempt. An error leaves the upload unchanged.
         """
         if parts is not None:
             check_part_order(parts)
@@ -186,6 +187,7 @@ class Uploads:
         name: ObjectName,
         upload_id: bytes,
         parts: Sequence[RequestedPart] | None,
+        size: int | None,
         condition: Condition,
         call: Call,
     ) -> CompleteUpload:
@@ -194,7 +196,7 @@ class Uploads:
         if parts is not None:
             check_part_order(parts)
         assembled = await self._assemble_object(
-            name.bucket, name.key, upload_id, parts, ExpectedObject(None, None, None), None, call
+            name.bucket, name.key, upload_id, parts, ExpectedObject(size), None, call
         )
         return assembled.build_command(name.bucket, name.key, upload_id, condition, call)
 
@@ -249,6 +251,7 @@ class Uploads:
         if parts is None:
             parts = [RequestedPart(head.number, head.etag) for head in heads.values()]
             check_part_order(parts)
+            check_no_part_missing([*heads.values()], expected.size, part_bytes_min=self._limits.part_bytes_min)
         encryption = page.upload.encryption
         is_locked = encryption is not None and object_key is None
         # An imported version keeps the part sizes of its original, however small.

@@ -192,8 +192,8 @@ def _build_put_step(put: PutOperation, name: ObjectName, condition: Condition, l
     if [put.text, put.base64, put.upload_id].count(None) != 2:
         raise _invalid_argument_error("a put operation must have exactly one of text, base64 and upload_id")
     if put.upload_id is None:
-        if put.parts is not None:
-            raise _invalid_argument_error("a put operation can have parts only together with upload_id")
+        if put.parts is not None or put.size is not None:
+            raise _invalid_argument_error("a put operation can have parts and size only together with upload_id")
         content = put.base64 or (put.text or "").encode()
         return Put(name, condition, _build_new_object(put, _parse_metadata(put, limits)), content)
     if {put.content_type, put.storage_class, put.encryption} != {None} or put.headers or put.metadata or put.tags:
@@ -202,7 +202,7 @@ def _build_put_step(put: PutOperation, name: ObjectName, condition: Condition, l
             "set them when you create the upload"
         )
     parts = None if put.parts is None else tuple(RequestedPart(part.number, part.etag) for part in put.parts)
-    return Complete(name, condition, parse_upload_id(put.upload_id), parts)
+    return Complete(name, condition, parse_upload_id(put.upload_id), parts, put.size)
 
 
 def _build_new_object[D: (ObjectDescription, MetadataChanges)](

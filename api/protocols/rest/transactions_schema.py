@@ -51,12 +51,14 @@ class StagedPart(_StrictStruct, frozen=True, kw_only=True):
 
 class PutOperation(_Writing, frozen=True, kw_only=True, tag="put"):
     """Write an object. Specify exactly one of `text`, `base64` and `upload_id`. With `upload_id`, the object gets the
-    upload's metadata, and all of its parts unless `parts` selects some."""
+    upload's metadata, and all of its parts unless `parts` selects some. These parts must have `size` bytes in
+    total."""
 
     text: str | None = None
     base64: bytes | None = None
     upload_id: str | None = None
     parts: list[StagedPart] | None = None
+    size: int | None = None
 
 
 class CopySource(_KeyWithConditions, frozen=True, kw_only=True):

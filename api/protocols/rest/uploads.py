@@ -5,6 +5,8 @@ last must have at least `part_bytes_min` bytes. The request that completes an up
 without a body, it uses all parts.
 """
 
+from typing import Annotated
+
 import msgspec
 from quart import Blueprint
 
@@ -51,9 +53,11 @@ class CompletedPart(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Completion(msgspec.Struct, forbid_unknown_fields=True):
-    """The optional JSON body of the request that completes an upload."""
+    """The optional JSON body of the request that completes an upload. The object consists of `parts`, by default of
+    all uploaded parts. These must have `size` bytes in total."""
 
-    parts: list[CompletedPart]
+    parts: list[CompletedPart] | None = None
+    size: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None = None
 
 
 @blueprint.post("/buckets/<name:bucket>/uploads")
@@ -164,12 +168,15 @@ async def complete_upload(upload: str) -> Response:
     reason = "would not verify the object; send checksums with its parts"
     refuse_headers(request.message.headers, ("x-amz-checksum-*", "x-crc64nvme"), reason)
     document = await request.read_body(services.config.limits.completion_bytes_max, "completion_bytes_max")
-    body = parse_json_body(document, Completion, "a list of parts, each with number and etag")
+    body = (
+        parse_json_body(document, Completion, "a size, or a list of parts, each with number and etag") or Completion()
+    )
     written = await operations.uploads.complete(
         request.bucket,
         request.key,
         upload_id,
-        None if body is None else [RequestedPart(part.number, part.etag) for part in body.parts],
+        None if body.parts is None else [RequestedPart(part.number, part.etag) for part in body.parts],
+        size=body.size,
         condition=condition,
         call=request.call,
         encryption=parse_encryption_headers(request.message),

@@ -97,9 +97,11 @@ class TransactionPlan:
                 choice = await self._resolve_encryption(name.bucket, new.encryption, call)
                 await self._plan_write(number, step, replace(new, encryption=choice), content, call)
                 return None
-            case Complete(upload_id=upload_id, parts=parts):
+            case Complete(upload_id=upload_id, parts=parts, size=size):
                 self.sources.record_upload_completed(name)
-                return await self.operations.uploads.build_completion_command(name, upload_id, parts, condition, call)
+                return await self.operations.uploads.build_completion_command(
+                    name, upload_id, parts, size, condition, call
+                )
             case Copy():
                 return await self._plan_copy(number, step, await self._find_source(step, call), call)
             case Rename():

@@ -30,10 +30,12 @@ class Put(BaseStep):
 
 @dataclass(frozen=True, slots=True)
 class Complete(BaseStep):
-    """A transaction step that completes a multipart upload. If `parts` is None, all uploaded parts are used."""
+    """A transaction step that completes a multipart upload. If `parts` is None, all uploaded parts are used.
+    `size` is the size that the client expects of the object."""
 
     upload_id: bytes
     parts: tuple[RequestedPart, ...] | None
+    size: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -230,7 +230,7 @@ async def test_the_rest_api_takes_the_same_headers(mode):
         upload = f"/buckets/bucket/uploads/{created.json['upload_id']}"
         assert mode.check(await call("PUT", f"{upload}/parts/1?key=k", DATA, mode.read)).json["sha256"] == sha256
         assert (await call("GET", f"{upload}?key=k", headers=mode.read)).json["parts"][0]["sha256"] == sha256
-        mode.check(await call("POST", f"{upload}?key=k", b"", mode.read))
+        mode.check(await call("POST", f"{upload}?key=k", b'{"size": %d}' % len(DATA), mode.read))
         mode.check(await call("PUT", f"{objects}/k", [DATA[:10], DATA[10:]], mode.write))
         assert mode.check(await call("GET", f"{objects}/k", headers=mode.read | {"range": "bytes=7-"})).body == DATA[7:]
         assert "repr-digest" in mode.check(await call("HEAD", f"{objects}/k", headers=mode.read)).headers

@@ -124,7 +124,7 @@ async def test_completing_without_a_body_uses_all_parts_in_order() -> None:
         assert (await upload.complete()).status == 201
         assert (await cluster.get("/objects/a")).body == FIRST + SECOND + LAST
         again = await begin(cluster)
-        await again.put(5, LAST)
+        await again.put(1, LAST)
         assert (await again.complete()).status == 200
         assert (await cluster.get("/objects/a")).body == LAST
 
@@ -258,7 +258,7 @@ async def test_a_retry_with_the_same_idempotency_key_has_one_effect_and_returns_
         upload = Upload(cluster, first)
         put = await upload.put(1, FIRST, again)
         assert (await upload.put(1, FIRST, again)).json == put.json
-        body = naming((1, FIRST)) if named else None
+        body = naming((1, FIRST)) if named else b'{"size": 100000}'
         done = await upload.complete(body, again | {"if-none-match": "*"})
         assert done.status == 201
         await cluster.put("/objects/a", b"other")
@@ -344,7 +344,7 @@ async def test_only_the_owner_of_the_bucket_can_use_its_uploads() -> None:
             ("GET", "/buckets/anns/uploads", None),
             ("GET", "/buckets/anns/versions", None),
             ("GET", "/buckets/anns/versioning", None),
-            ("POST", f"{one}?key=a", None),
+            ("POST", f"{one}?key=a", naming((1, FIRST))),
         ]
         for method, path, body in calls:
             refused(await cluster.call(method, path, body, key=None), 401, "Unauthorized")
@@ -356,3 +356,34 @@ async def test_only_the_owner_of_the_bucket_can_use_its_uploads() -> None:
         for method, path, body in calls:
             assert (await cluster.call(method, path, body, key=ANN)).status in (200, 201)
         assert (await cluster.call("GET", "/buckets/anns/objects/a", key=ANN)).body == FIRST
+
+
+@pytest.mark.parametrize(
+    ("arrived", "body", "code"),
+    [
+        ({1: 2000, 3: 500}, None, "MissingPart"),
+        ({2: 2000, 3: 500}, b'{"size": 2500}', "MissingPart"),
+        ({1: 2000}, None, "MissingPart"),
+        ({1: 2000, 2: 2000}, b"{}", "MissingPart"),
+        ({1: 2000, 2: 2000}, b'{"size": 4500}', "InvalidRequest"),
+    ],
+)
+async def test_an_upload_that_lacks_a_part_is_completed_only_after_the_part_arrives(arrived, body, code):
+    async with cluster_of_small_parts() as cluster:
+        upload = await begin(cluster)
+        for number, size in arrived.items():
+            await upload.put(number, bytes(size))
+        assert (await upload.complete(body)).json["code"] == code
+        assert (await cluster.get("/objects/a")).status == 404
+        for number, size in {1: 2000, 2: 2000, 3: 500}.items() - arrived.items():
+            await upload.put(number, bytes(size))
+        assert (await upload.complete(b'{"size": 4500}')).json["size"] == 4500
+
+
+@pytest.mark.parametrize(("sizes", "status"), [((2000, 2000, 1500), 201), ((3000, 2000, 1500), 400), ((999,), 201)])
+async def test_a_completion_without_a_body_needs_a_visible_end(sizes, status):
+    async with cluster_of_small_parts() as cluster:
+        upload = await begin(cluster)
+        for number, size in enumerate(sizes, 1):
+            await upload.put(number, bytes(size))
+        assert (await upload.complete()).status == status

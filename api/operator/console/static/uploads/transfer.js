@@ -111,7 +111,7 @@ export async function uploadFile({ bucket, key, file, replaces }, signal, on) {
   const path = bucketPath(bucket, `/uploads/${upload.upload_id}`);
   await sendParts(path, { key, file }, upload, signal, on);
   const headers = { ...condition, "idempotency-key": upload.upload_id };
-  const written = await retryTransient(() => callApi("POST", path + queryString({ key }), undefined, { headers, signal }), signal, on.wait);
+  const written = await retryTransient(() => callApi("POST", path + queryString({ key }), { size: file.size }, { headers, signal }), signal, on.wait);
   storeUploadState(id, null);
   return written;
 }
