@@ -25,7 +25,7 @@ from cluster.ldap import LdapConfig
 from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timings, why_timings_invalid
 from cluster.oidc import JWKS_URL, OidcConfig, why_oidc_invalid
 from cluster.outside_proxy import OutboundConfig
-from cluster.text import decode_text, parse_seconds, parse_size
+from cluster.text import decode_text, parse_seconds, parse_size, why_duration_ambiguous
 from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, persistent_cluster_folder
 
 FORMAT = 1
@@ -314,6 +314,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     takeover: TakeoverConfig | msgspec.UnsetType = msgspec.UNSET
     base: str = ""
     """The folder that contains `cluster.toml`. Set by `load`, and never written to the file."""
+    ambiguous_durations: tuple[tuple[str, str], ...] = ()
+    """The key and the text of each duration such as `1M` in the file. Set by `load`, and never written to the file."""
 
     def path(self, text: str) -> Path:
         """Resolve a path from `cluster.toml` to an absolute path.
@@ -483,9 +485,11 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
 
 def validate_config(raw: dict[str, Any], file: Path) -> Config:
     """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid."""
-    reason = _rename_old_setting_keys(raw) or find_unknown_key(raw, Config, "") or _convert_units_to_numbers(raw)
+    reason = _rename_old_setting_keys(raw) or find_unknown_key(raw, Config, "")
+    ambiguous = _replace_ambiguous_durations(raw)
+    reason = reason or _convert_units_to_numbers(raw)
     try:
-        config = msgspec.convert(raw, Config)
+        config = msgspec.convert(raw | {"ambiguous_durations": ambiguous}, Config)
     except msgspec.ValidationError as error:
         raise Refused("BadConfig", f"{file}: {reason or error}") from error
     reason = reason or invalid(config)
@@ -633,6 +637,28 @@ def _rename_old_setting_keys(raw: dict[str, Any]) -> str | None:
     return None
 
 
+def is_duration_key(key: str) -> bool:
+    """Return whether a key of `[limits]` or `[timings]` holds a duration."""
+    return key.endswith(("_s", "_s_min", "_s_max")) and "_per_s" not in key and "_bytes" not in key
+
+
+def _replace_ambiguous_durations(raw: dict[str, Any]) -> list[tuple[str, str]]:
+    """Replace each duration such as `1M` in `raw` with a number, and return the keys and their texts.
+
+    Earlier releases stored such values, so refusing them would stop the host, and make its backups unusable. The number
+    is that many minutes, but at least the default, so that a value meant as months deletes nothing within minutes.
+    """
+    found = []
+    for section, defaults in (("limits", Limits()), ("timings", Timings())):
+        given = raw.get(section)
+        for key, text in given.items() if isinstance(given, dict) else ():
+            is_ambiguous = isinstance(text, str) and is_duration_key(key) and why_duration_ambiguous(text)
+            if is_ambiguous and (minutes_s := parse_seconds(text.lower())) is not None:
+                raw[section][key] = max(minutes_s, getattr(defaults, key, None) or 0)
+                found.append((f"{section}.{key}", text))
+    return found
+
+
 def _convert_units_to_numbers(raw: dict[str, Any]) -> str | None:
     """Convert the sizes and durations with units in `raw` to numbers.
 
@@ -647,11 +673,8 @@ def _convert_units_to_numbers(raw: dict[str, Any]) -> str | None:
             if "_bytes" in key:
                 number: float | None = parse_size(text.removesuffix("/s") if "_per_s" in key else text)
                 allowed = 'a number of bytes, or a size such as "128 MiB"'
-            elif key.endswith(("_s", "_s_min", "_s_max")) and "_per_s" not in key:
-                number, allowed = (
-                    parse_seconds(text.lower()),
-                    'a number of seconds, or a duration such as "500ms" or "1h"',
-                )
+            elif is_duration_key(key):
+                number, allowed = parse_seconds(text), 'a number of seconds, or a duration such as "500ms" or "1h"'
             else:
                 number, allowed = None, "a number, without quotes"
             if number is None:
@@ -665,7 +688,7 @@ def find_unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: s
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
         if key not in fields:
-            known = sorted(set(fields) - {"base"})
+            known = sorted(set(fields) - {"base", "ambiguous_durations"})
             near = difflib.get_close_matches(key, known, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"valid keys are: {', '.join(known)}"
             return f"unknown key {where + key!r}; {hint}"
@@ -692,7 +715,7 @@ def dump(config: Config) -> str:
     The sections `s3`, `audit`, `outbound`, `metrics`, `limits` and `timings` omit values that equal their defaults.
     """
     values = msgspec.to_builtins(config)
-    del values["base"]
+    del values["base"], values["ambiguous_durations"]
     return dump_raw_config(values)
 
 

@@ -123,10 +123,17 @@ def parse_seconds(text: str) -> float | None:
     `6M` is invalid, because it could mean months.
     """
     match = _DURATION.fullmatch(text)
-    if match is None or match[2] == "M":
+    if match is None or why_duration_ambiguous(text):
         return None
     unit = match[2].lower()
     return float(Fraction(match[1]) * (Fraction(1, 1000) if unit == "ms" else _SECONDS[unit[0]]))
+
+
+def why_duration_ambiguous(text: str) -> str:
+    """Return why a duration with the unit `M` cannot be used, or the empty string for any other text."""
+    if match := re.search(r"([0-9][0-9.]*)\s*M(?![A-Za-z])", text):
+        return f"{text!r} may mean minutes or months; write {match[1]}m for minutes, or a number of days such as 30d"
+    return ""
 
 
 def _escape_if_unprintable(match: re.Match[str]) -> str:

@@ -117,11 +117,14 @@ def test_configuration_page_has_every_limit_and_timing_with_its_default(section:
     assert [row for row in rows if row not in CONFIGURATION] == []
 
 
-@pytest.mark.parametrize("field", msgspec.structs.fields(Config), ids=lambda field: field.name)
+KEYS_IN_FILE = [field for field in msgspec.structs.fields(Config) if field.name not in ("base", "ambiguous_durations")]
+
+
+@pytest.mark.parametrize("field", KEYS_IN_FILE, ids=lambda field: field.name)
 def test_each_section_of_the_configuration_is_described_with_all_its_keys(field: msgspec.structs.FieldInfo) -> None:
     kind = next(iter(get_args(field.type)), field.type)
     if not issubclass(kind, msgspec.Struct):
-        assert f"`{field.name}`" in CONFIGURATION or field.name == "base"  # `base` is never in the file
+        assert f"`{field.name}`" in CONFIGURATION
         return
     name = f"[{field.name}]"
     assert name in CONFIGURATION

@@ -17,7 +17,7 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.input_files import read_nonempty_file, read_text
 from cluster.local.hosts import refuse_copied_folder
-from cluster.text import parse_seconds, parse_size
+from cluster.text import parse_seconds, parse_size, why_duration_ambiguous
 lazy from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 
 
@@ -139,7 +139,8 @@ class DurationType(click.ParamType[int]):
         seconds = parse_seconds(text)
         if not seconds or not seconds.is_integer():
             others = ", or never" if self._never else ""
-            self.fail(f"{value!r} is not a duration such as 15m, 12h or 30d{others}", param, ctx)
+            invalid = f"{value!r} is not a duration such as 15m, 12h or 30d{others}"
+            self.fail(why_duration_ambiguous(text) or invalid, param, ctx)
         return int(seconds)
 
 

@@ -14,7 +14,7 @@ from api.cli.output import print_message
 from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
-from cluster.text import parse_seconds
+from cluster.text import parse_seconds, why_duration_ambiguous
 
 TIME_EXAMPLES = '"2h ago", 14:30, "yesterday 18:00" or 2026-12-26T14:30:00Z'
 
@@ -75,8 +75,8 @@ def parse_time(typed: str, now_s: float, *, allows_date_only: bool = False) -> i
     if clock := _CLOCK.fullmatch(text):
         return round(1000 * _clock_time_to_unix(clock, now_s))
     if ago := _AGO.fullmatch(re.sub(r"^an? ", "1 ", lower)):
-        if re.search(r"[0-9] ?M(?![A-Za-z])", text):
-            raise _invalid_time_error(text, "may mean minutes or months; write min, or a number of days")
+        if reason := why_duration_ambiguous(text):
+            raise Refused("InvalidTime", reason)
         spans = [parse_seconds(span) for span in _SPAN.findall(ago["spans"])]
         if None in spans:
             return None

@@ -42,6 +42,7 @@ from cluster.local.settings import (
     keys_from_settings_file,
     needs_host_restart,
     parse_setting_value,
+    refuse_ambiguous_durations,
     setting_value,
 )
 from cluster.node_keys.host_keys import reload_config
@@ -172,6 +173,7 @@ def _parse_change(config: Config, change: SettingChange, overrides: dict[str, st
         raise Refused("BadConfig", f"{key} is set by {overrides[key]} at each start; change it there")
     if text is not None and HIDDEN in text:
         raise Refused("BadConfig", f"the value contains {HIDDEN}; enter the whole value, including its secret part")
+    refuse_ambiguous_durations({key: text})
     return None if text is None else parse_setting_value(config, key, text)
 
 

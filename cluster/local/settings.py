@@ -11,12 +11,13 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import FILE_NAME, Config, parse_toml, validate_config
+from cluster.config import FILE_NAME, Config, is_duration_key, parse_toml, validate_config
 from cluster.errors import Refused
 from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.limits import RENAMED_SETTINGS
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import Document, edit_config
+from cluster.text import why_duration_ambiguous
 
 SHARED_SETTINGS = (
     *("copies", "coded", "compress"),
@@ -62,6 +63,16 @@ def parse_setting_value(config: Config, key: str, text: str) -> Any:
         separator = ";" if "=" in text else ","  # LDAP DNs contain commas, so a list of DNs is separated by semicolons
         return [part.strip() for part in text.split(separator) if part.strip()]
     return text if is_text and not isinstance(value, str) else value
+
+
+def refuse_ambiguous_durations(values: Mapping[str, Any]) -> None:
+    """Check the new values that a person has given, and raise Refused (BadConfig) for a duration such as `1M`.
+
+    `change_settings` accepts such a value, because a host with an earlier release may have shared it.
+    """
+    for key, value in values.items():
+        if is_duration_key(key) and (reason := why_duration_ambiguous(str(value))):
+            raise Refused("BadConfig", f"{key}: {reason}")
 
 
 def needs_host_restart(key: str) -> bool:

@@ -260,6 +260,7 @@ async def running_cluster(
     oidc: tuple[OidcConfig, ...] = (),
     ldap: LdapConfig | None = None,
     cluster_id: str = "test-cluster",
+    ambiguous_durations: tuple[tuple[str, str], ...] = (),
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
@@ -279,7 +280,9 @@ async def running_cluster(
         apis=apis,
         **timings,
     )
-    config = msgspec.structs.replace(config, cluster_id=cluster_id, oidc=oidc, ldap=ldap or config.ldap)
+    config = msgspec.structs.replace(
+        config, cluster_id=cluster_id, oidc=oidc, ldap=ldap or config.ldap, ambiguous_durations=ambiguous_durations
+    )
     try:
         if members > 1:
             skip_idle_time()  # elections

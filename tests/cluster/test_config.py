@@ -282,6 +282,12 @@ slow_replica_s = "250ms"
     assert found.timings == Timings(trash_s=3600, slow_replica_s=0.25)
 
 
+def test_a_stored_capital_m_opens_and_never_shortens_a_default(tmp_path: Path) -> None:
+    found = load(written(tmp_path, dump(config()) + '[timings]\ntrash_s = "1M"\nabsent_after_s = "30 M"\n'))
+    assert found.timings == Timings(absent_after_s=1800)
+    assert found.ambiguous_durations == (("timings.trash_s", "1M"), ("timings.absent_after_s", "30 M"))
+
+
 @pytest.mark.parametrize(
     ("line", "says"),
     [

@@ -16,7 +16,7 @@ from api.client.progress import escape_for_terminal
 from api.operator.trace.schema import TracedRequest, TracePage
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes, plural, printable_json
+from cluster.text import human_bytes, plural, printable_json, why_duration_ambiguous
 
 _RETRY_S = 1.0
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000}
@@ -26,7 +26,9 @@ def _parse_milliseconds(_context: click.Context, _option: click.Parameter, value
     if value is None:
         return None
     if (given := re.fullmatch(r"(\d{1,6}(?:\.\d+)?) ?(ms|s|m)", value)) is None:
-        raise click.BadParameter(f"{value!r} is not a duration such as 200ms, 1.5s or 2m")
+        raise click.BadParameter(
+            why_duration_ambiguous(value) or f"{value!r} is not a duration such as 200ms, 1.5s or 2m"
+        )
     return str(round(float(given[1]) * _UNITS_MS[given[2]]))
 
 

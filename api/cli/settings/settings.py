@@ -27,6 +27,7 @@ from cluster.local.settings import (
     changes_needing_host_restart,
     parse_setting_value,
     parse_shared_settings,
+    refuse_ambiguous_durations,
     setting_keys,
 )
 
@@ -92,6 +93,7 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
             raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
         key = _validate_setting_key(config, key.strip())
         values[key] = parse_setting_value(config, key, text)
+    refuse_ambiguous_durations(values)
     for key, value in values.items():
         warn(
             f"{key} seems to contain a variable, which is not expanded"

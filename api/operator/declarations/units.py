@@ -2,7 +2,7 @@
 
 from api.operator.declarations.schema import Amount
 from cluster.errors import Refused
-from cluster.text import parse_seconds, parse_size
+from cluster.text import parse_seconds, parse_size, why_duration_ambiguous
 
 
 def parse_amount(amount: Amount | None) -> int:
@@ -34,7 +34,8 @@ def parse_duration_s(text: str | None) -> int:
     """Parse a duration into seconds, and return 0 for `none`. Raises Refused (InvalidArgument) if it is invalid."""
     seconds = 0.0 if text is None or text == "none" else parse_seconds(text)
     if seconds is None or not seconds.is_integer():
-        raise Refused("InvalidArgument", f"{text!r} is not a duration such as 15m, 12h or 30d")
+        invalid = f"{text!r} is not a duration such as 15m, 12h or 30d"
+        raise Refused("InvalidArgument", why_duration_ambiguous(text or "") or invalid)
     return int(seconds)
 
 

@@ -57,6 +57,7 @@ from api.operator.status import (
     replication,
     rewrites,
     services,
+    settings,
     slices,
     speed,
     standbys,
@@ -94,6 +95,7 @@ NODE_SECTIONS = {
     "certificates": certificates.read,
     "speed": speed.read,
     "proxies": proxies.read,
+    "settings": settings.read,
 }
 """The readers of the status sections that need no quorum.
 

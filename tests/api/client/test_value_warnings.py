@@ -60,7 +60,7 @@ def test_a_doubtful_value_gets_a_warning(read, line, warning):
 def test_a_capital_m_is_neither_minutes_nor_months():
     for parse in (parse_duration_s, DurationType(), lambda text: parse_time(f"{text} ago", 1e9)):
         assert parse("6m")
-        with pytest.raises((Refused, click.BadParameter)):
+        with pytest.raises((Refused, click.BadParameter), match="minutes or months"):
             parse("6M")
 
 

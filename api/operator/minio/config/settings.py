@@ -11,7 +11,7 @@ from urllib.parse import quote
 from api.operator.minio.config.variables import MinioVariables
 from cluster.config import AUDIT_TOKEN_USER, DOMAIN, S3Config
 from cluster.errors import Refused
-from cluster.text import parse_seconds
+from cluster.text import parse_seconds, why_duration_ambiguous
 
 SECURITY_SETTINGS = ("audit.webhook", "s3.new_bucket_encryption", "timings.console_session_s")
 """The security settings that must take effect if a variable sets them. Otherwise the server must not start."""
@@ -74,6 +74,8 @@ def _limit_settings(variables: MinioVariables) -> dict[str, Any]:
 def _duration_s(variables: MinioVariables, name: str) -> float:
     """Return the seconds of a variable such as `1h30m`, or 0 if it is absent."""
     text = variables.get_text(name)
+    if reason := why_duration_ambiguous(text):
+        raise Refused("BadConfig", f"MINIO_{name}: {reason}")
     spans = [parse_seconds(span) for span in re.split(r"(?<=[a-z])(?=[0-9])", text)]
     if text and (None in spans or not any(spans)):
         raise Refused("BadConfig", f"MINIO_{name} is {text!r}; it must be a duration such as 12h or 1h30m")

@@ -87,3 +87,16 @@ def test_the_common_settings_are_listed_with_their_meanings(file):
     lines = run(file, "list", "--explain").stdout.splitlines()
     assert lines[lines.index("compress = false") - 1] == "# Compression: turns on compression for new buckets"
     assert not any(line.startswith("limits.frame_bytes_max") for line in lines)
+
+
+def test_a_capital_m_is_refused_but_a_stored_one_can_be_corrected(file):
+    file.write_text(before := dump(make_config(file.parent)))
+    refused = run(file, "set", "timings.upload_abandoned_s=1M")
+    assert (refused.exit_code, file.read_text()) == (1, before)
+    assert "may mean minutes or months" in refused.stderr
+    assert run(file, "set", "timings.upload_abandoned_s=9m").exit_code == 0
+    file.write_text(file.read_text().replace('"9m"', '"9M"'))
+    assert run(file, "set", "s3.region=north").exit_code == 0
+    assert load(file).ambiguous_durations == (("timings.upload_abandoned_s", "9M"),)
+    assert run(file, "set", "timings.upload_abandoned_s=270d").exit_code == 0
+    assert load(file).ambiguous_durations == ()

@@ -486,6 +486,12 @@ async def a_proxy_is_not_configured(_patch):
         yield w
 
 
+@breaks("settings", "timings.trash_s is ambiguous: it counts as ", None)
+async def a_stored_duration_is_ambiguous(_patch):
+    async with watched(ambiguous_durations=(("timings.trash_s", "1M"),)) as w:
+        yield w
+
+
 @breaks("public_url", "leads only to 10.0.0.1", "settings set s3.public_url=", "advice")
 async def the_public_url_is_one_of_three_hosts(patch):
     spread(patch, {})
