@@ -4,7 +4,7 @@ All buckets that use a target share one sender and its connections. Different ta
 """
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
 import trio
@@ -13,7 +13,7 @@ from api.core.events.changed_versions import read_changed_version
 from api.core.events.notifications.messages import event_message, lost_events_message, message_id_prefix
 from api.core.events.notifications.rules import RuleMatcher
 from api.core.events.records import EventSource, event_record, minio_event_record
-from api.core.events.senders import Sender, load_sender_module
+from api.core.events.senders import Rejected, Sender, load_sender_module
 from api.core.events.targets import decrypt_target_destination
 from api.core.feed.follower import ChangeHandler
 from cluster.config import Config
@@ -139,7 +139,7 @@ class _Notifier:
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
     async def handle_missed_changes(self, gap: FeedGap) -> None:
-        # A receiver that expects MinIO's format would reject a message about lost events, and the retries of that
-        # message would block all later events.
-        if self._format == "aws":
-            await self._sender.send(lost_events_message(self._stream, self._source.bucket, self._generation, gap))
+        notice = lost_events_message(self._stream, self._source.bucket, self._generation, gap, self._format)
+        # A receiver that was written for MinIO may fail on a message without a record. Retries would block all events.
+        with suppress(Rejected) if self._format == "minio" else nullcontext():
+            await self._sender.send(notice)

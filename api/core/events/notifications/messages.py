@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import trio
 
-from api.core.events.senders import Message, load_sender_module
+from api.core.events.senders import GAP_EVENT, Message, load_sender_module
 from api.core.events.targets import decrypt_target_destination
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import TrilithError, Unavailable
@@ -38,12 +38,12 @@ def event_message(stream: str, generation: int, bucket: str, change: Change, bod
     return Message(f"event_{stream}_{change.revision:016x}", f"{bucket}/{change.key}", _encode(body), replayed)
 
 
-def lost_events_message(stream: str, bucket: str, generation: int, gap: FeedGap) -> Message:
+def lost_events_message(stream: str, bucket: str, generation: int, gap: FeedGap, format_: str) -> Message:
     """Return a notice that some of a bucket's events were lost or rolled back. It has the same format as S3's test
     event."""
-    notice = {
+    notice: dict[str, object] = {
         "Service": "Trilith",
-        "Event": "trilith:Gap",
+        "Event": GAP_EVENT,
         "Time": iso_time(gap.to_ms),
         "Bucket": bucket,
         "Reason": gap.reason,
@@ -51,6 +51,8 @@ def lost_events_message(stream: str, bucket: str, generation: int, gap: FeedGap)
         "To": iso_time(gap.to_ms),
         "Changes": gap.changes,
     }
+    if format_ == "minio":
+        notice |= {"EventName": GAP_EVENT, "Key": f"{bucket}/", "Records": []}
     return Message(f"gap_{stream}_{generation:016x}_{bucket.replace('.', '_')}", f"{bucket}/", _encode(notice))
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Protocol
 
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 
 KIND_BY_SCHEME = {
     "http": "webhook",
@@ -27,6 +27,13 @@ KIND_BY_SCHEME = {
     "rediss": "redis",
 }
 """The kind of target for each URL scheme. A scheme with an extra `s` at the end uses TLS."""
+
+GAP_EVENT = "trilith:Gap"
+"""The `Event` of the message that reports missing events."""
+
+
+class Rejected(Unavailable):
+    """The target has received a message, and responded that it cannot process it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from functools import partial
 
 import msgspec
 
-from api.core.events.senders import Destination, Message, Sender
+from api.core.events.senders import GAP_EVENT, Destination, Message, Sender
 from api.core.events.senders.broker import (
     BrokerError,
     BrokerUrl,
@@ -45,12 +45,15 @@ def check(destination: Destination) -> BrokerUrl:
 def redis_command_for_message(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
     """Return the Redis command that stores a message in a `list` or a `hash`.
 
-    Consumers of a hash or of MinIO's format expect only object events. So for a test event or a notice about missed
-    events, the command stores nothing and only checks the type of the Redis key.
+    Consumers of a hash or of MinIO's format expect no test event, so for that the command only checks the type of the
+    Redis key. A notice about missed events has the field `BUCKET/`, which no object has.
     """
     body = msgspec.json.decode(message.body)
     if structure == "list" and "EventName" not in body:
         return "RPUSH", key, message.body
+    if body.get("Event") == GAP_EVENT:
+        entry = msgspec.json.encode([{"Event": [], "EventTime": body["Time"], "Gap": body}])
+        return ("RPUSH", key, entry) if structure == "list" else ("HSET", key, message.key, message.body)
     if not (records := body.get("Records")):
         return "LLEN" if structure == "list" else "HLEN", key
     if structure == "list":

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.core.events.senders import Destination, Message, Sender
+from api.core.events.senders import Destination, Message, Rejected, Sender
 from api.core.events.senders.pace import Overloaded, ThrottledSender
 from api.runtime.outbound.http import CONNECTIONS_MAX, ExternalHttpClient
 from api.runtime.outbound.retry_after import retry_after_s
@@ -141,7 +141,9 @@ def _error_for_status(address: str, status: int, retry_after: str) -> Unavailabl
         return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED_BACKOFF)
     if status in (401, 403):
         text += "; give the target valid credentials with `trilith target set`"
-    return (Overloaded if status in (408, 502, 503, 504) else Unavailable)("TargetFailed", text)
+    if status in (408, 502, 503, 504):
+        return Overloaded("TargetFailed", text)
+    return (Unavailable if status in (401, 403, 404) else Rejected)("TargetFailed", text)
 
 
 def _authorization_header(destination: Destination) -> dict[str, str]:

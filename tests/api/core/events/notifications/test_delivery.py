@@ -146,19 +146,25 @@ async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_
 
 
 @pytest.mark.exhaustive
-async def test_at_the_cap_a_target_is_told_what_it_has_missed():
+@pytest.mark.parametrize(("format_", "rejects"), [("aws", False), ("minio", False), ("minio", True)])
+async def test_at_the_cap_a_target_is_told_what_it_has_missed(format_, rejects):
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
     async with running_site(steward=False, limits=limits) as site:
         site.inbox.is_down = True
-        await site.trilith("notification", "add", "default", site.inbox.url)
+        await site.trilith("target", "add", "hook", site.inbox.url, "--format", format_)
+        await site.trilith("notification", "add", "default", "hook")
         for number in range(20):
             await site.s3("PUT", f"/default/{number:02}")
         await site.cluster.start("steward-1")  # after the writes, so that the feed is trimmed once
         # Trimming resets `failing`. The follower that sets it again knows of the gap.
         await site.delivery(lambda one: one["missed"] and one["lag"] < 10 and one["failing"])
-        site.inbox.is_down = False
+        site.inbox.is_down, site.inbox.rejects = False, ["trilith:Gap"] * rejects
         await site.delivery(lambda one: not one["lag"])
+        if rejects:
+            assert "19" in site.inbox.keys
+            return
         gap = site.inbox.taken[0].json
+        assert format_ == "aws" or (gap["EventName"], gap["Records"]) == ("trilith:Gap", [])
         assert (gap["Event"], gap["Bucket"], gap["Reason"]) == ("trilith:Gap", "default", "trimmed")
         assert sorted(site.inbox.keys) == [f"{number:02}" for number in range(gap["Changes"], 20)]
 

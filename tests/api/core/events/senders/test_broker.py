@@ -7,11 +7,14 @@ from contextlib import nullcontext
 import pytest
 import trio
 
+from api.core.events.notifications.messages import lost_events_message
 from api.core.events.senders import KIND_BY_SCHEME, Destination, Message, broker, load_sender_module
+from api.core.events.senders.redis import redis_command_for_message
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import Refused, Unavailable
 from cluster.imports import lazy_imports
 from cluster.ports import free_loopback_ports
+from metaraft.protocol.feed import FeedGap
 from tests.polling import until
 
 MESSAGE = Message("1", "bucket/key", b"{}")
@@ -44,6 +47,14 @@ def kind_of(url):
 def test_a_wrong_url_is_refused_with_its_cause(url, reason):
     with pytest.raises(Refused, match=reason):
         kind_of(url).check(Destination(url))
+
+
+@pytest.mark.parametrize("format_", ["aws", "minio"])
+@pytest.mark.parametrize(("structure", "command"), [("list", ("RPUSH", "k")), ("hash", ("HSET", "k", "b/"))])
+def test_redis_stores_the_message_about_a_gap(structure, command, format_):
+    gap = lost_events_message("s", "b", 1, FeedGap(reason="trimmed", from_ms=1, to_ms=2, changes=3), format_)
+    *words, body = redis_command_for_message(gap, structure, "k")
+    assert (tuple(words), b'"trilith:Gap"' in body) == (command, True)
 
 
 def test_a_url_names_several_servers_and_an_encoded_path():
