@@ -254,7 +254,8 @@ async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Con
         await nursery.start(service.run)
     for task in (apps.reader.read_notifier, apps.audit, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
-    nursery.start_soon(report_chunks_in_use, apps.nodes, apps.reader.downloads.values(), apps.writer.uncommitted)
+    transfers = apps.reader.downloads.values(), apps.writer.uncommitted, apps.edge_gate.downloads
+    nursery.start_soon(report_chunks_in_use, apps.nodes, *transfers)
     recorder = TraceRecorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))
     nursery.start_soon(recorder.run)
     nursery.start_soon(apps.rates.run, RelayTopic(apps.nodes, "rates", BURST_S).exchange)

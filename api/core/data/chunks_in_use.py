@@ -13,7 +13,7 @@ A lost message can only delay a write, or fail a transfer that uses deleted data
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import chain, zip_longest
+from itertools import chain
 from math import inf
 from typing import Protocol
 
@@ -28,7 +28,7 @@ from cluster.idle import TICK_S, sleep_until_next_poll
 from cluster.limits import MIB, Limits, Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.chunks import KEPT_PREFIX_BYTES, split_prefixes
+from metaraft.protocol.commands.chunks import interleave_prefixes, split_prefixes
 from metaraft.protocol.queries.chunks import ALL_GARBAGE
 
 POLL_S = 0.5
@@ -72,7 +72,7 @@ async def report_chunks_in_use(nodes: Nodes, *transfers: Iterable[Transfer]) -> 
             continue
         had_transfers = bool(running)
         # Responding one poll after the inquiry includes a download that was just looking up its object.
-        prefixes = _interleave_prefixes(one.chunk_ids() for one in running) if new else []
+        prefixes = interleave_prefixes(one.chunk_ids() for one in running) if new else []
         del running
         report = _Report(process, had_transfers, new, b"".join(prefixes)[:_RESPONSE_BYTES_MAX])
         with suppress(TrilithError):
@@ -99,12 +99,8 @@ async def find_chunks_in_use(nodes: Nodes) -> list[bytes]:
                 responses[report.process] = report.prefixes
         is_complete = not page.more and all(one in responses for one in has_transfers if has_transfers[one])
         if now >= (heard_all_at if is_complete else until):
-            return _interleave_prefixes(map(split_prefixes, responses.values()))
+            return interleave_prefixes(map(split_prefixes, responses.values()))
         await trio.sleep(0 if page.more else POLL_S)
-
-
-def _interleave_prefixes(lists: Iterable[Iterable[bytes]]) -> list[bytes]:
-    return [*{one[:KEPT_PREFIX_BYTES]: None for one in filter(None, chain.from_iterable(zip_longest(*lists)))}]
 
 
 async def is_write_waiting_for_space(nodes: Nodes) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Literal
 
 import trio
@@ -12,13 +12,16 @@ from api.edge.cache.files import block_range_mask
 from api.edge.cache.fills import BlockFetcher, CacheCounters
 from api.edge.cache.store import CacheStore
 from api.edge.upstream.hosts import Upstream
-from api.protocols.origin.protocol import References
+from api.protocols.origin.downloads import DOWNLOADS, DOWNLOADS_REPORT_S
+from api.protocols.origin.protocol import MESSAGE_BYTES_MAX, References
 from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import block_count
 from chunkd.protocol.fingerprints import Fingerprints
+from cluster.errors import TrilithError
 from cluster.limits import BLOCK_BYTES, Limits
 from cluster.machine import available_cores_rounded_up
 from cluster.memory import memory_budget
+from metaraft.protocol.commands.chunks import interleave_prefixes
 
 type CacheCoverage = Literal["hit", "partial", "collapsed", "miss"]
 """How much of a body is cached. `collapsed` means that the first block is already being fetched for another request."""
@@ -38,6 +41,17 @@ class Cache:
         self._sources = DownloadResources(
             store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes
         )
+
+    async def report_downloads(self) -> None:
+        """Report the chunks of the running downloads to the origin, so that it keeps them. Runs until cancelled."""
+        reported = b""
+        while True:
+            await trio.sleep(DOWNLOADS_REPORT_S)
+            prefixes = b"".join(interleave_prefixes(one.chunk_ids() for one in self._sources.downloads))
+            if prefixes or reported:
+                reported = prefixes
+                with suppress(TrilithError):
+                    await self._sources.upstream.call(DOWNLOADS, prefixes[:MESSAGE_BYTES_MAX])
 
     def close(self) -> None:
         """Stop the reader threads, after waiting for the reads in progress."""
@@ -67,9 +81,9 @@ class Cache:
     async def open(self, references: References, span: Span | None = None) -> AsyncIterator[Download]:
         """Yield a Download that iterates over a body, or over a byte range in it."""
         download = Download(self._sources, references, span or Span(0, references.size))
-        self._sources.downloads += 1
+        self._sources.downloads[download] = None
         try:
             yield download
         finally:
-            self._sources.downloads -= 1
+            del self._sources.downloads[download]
             download.release()

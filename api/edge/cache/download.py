@@ -13,7 +13,7 @@ from the origin to the client without touching the disk.
 from bisect import bisect_right
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -66,7 +66,7 @@ class DownloadResources:
     threads: ThreadPoolExecutor
     counters: CacheCounters
     memory_bytes_max: int
-    downloads: int = 0
+    downloads: dict[Download, None] = field(default_factory=dict)
 
 
 class _ChunkRange(NamedTuple):
@@ -108,6 +108,10 @@ class Download:
         self.release()
         self._references = references
         self._starts = list(accumulate((one.length for one in references.chunks), initial=references.start))
+
+    def chunk_ids(self) -> list[bytes]:
+        """Return the ids of the chunks that are still to be sent, as far as their references are known."""
+        return [one.chunk_id for one in self._references.chunks[max(0, bisect_right(self._starts, self._at) - 1) :]]
 
     def release(self) -> None:
         """Release the chunks that this download holds, and free its buffers."""
@@ -293,7 +297,7 @@ class Download:
         )
 
     def _blocks_per_piece(self) -> int:
-        share = self._sources.memory_bytes_max // (2 * max(1, self._sources.downloads))
+        share = self._sources.memory_bytes_max // (2 * max(1, len(self._sources.downloads)))
         return max(1, min(share, PIECE_BYTES) // BLOCK_BYTES)
 
 

@@ -87,6 +87,7 @@ async def run_edge(
             forwarder = Forwarder(token.name, upstream, cache)
             reads = PublicReads(forwarder, upstream, cache)
             services.start_soon(reads.follower.run)
+            services.start_soon(cache.report_downloads)
             services.start_soon(report_counters_to_origin, upstream, forwarder, cache, reads)
             await _serve(settings, Edge(upstream, cache, forwarder, reads), reads.handle, stopping, task_status)
             services.cancel_scope.cancel()

@@ -5,6 +5,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from api.core.data.space import SpaceView, disks_in_use, host_of_disk
+from api.protocols.origin.downloads import DOWNLOADS
 from api.protocols.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
 from api.protocols.origin.registry import EdgeRegistry
 from api.runtime.http.messages import Request, Response
@@ -18,7 +19,7 @@ EVICTIONS = "evictions"
 """The name of the call with which an edge polls for cache `Evictions`. Its argument is the last metadata revision that
 the edge has seen, or 0 at first."""
 
-POLLED_PATHS = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS))
+POLLED_PATHS = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS, DOWNLOADS))
 """The paths of the calls that edges poll continuously."""
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from api.core.operations.object_reads import UnencryptedRangeStream
 from api.protocols.origin.calls import EVICTIONS, REPORT, EdgeReportAndEvictionHandlers
 from api.protocols.origin.chunks import EdgeChunkServer
+from api.protocols.origin.downloads import DOWNLOADS, EdgeDownloads
 from api.protocols.origin.protocol import (
     BODY,
     CALL,
@@ -46,9 +47,11 @@ class EdgeRequestMiddleware:
         self._handler = handler
         self._registry = registry
         self.chunks = chunks
+        self.downloads = EdgeDownloads()
         self.calls: dict[str, Handler] = {
             "blocks": _with_request_body(chunks.get_blocks),
             "references": _with_request_body(chunks.get_references),
+            DOWNLOADS: _with_request_body(self.downloads.receive_report),
             EVICTIONS: _with_request_body(own.evictions),
             REPORT: _with_request_body(own.report),
         }

@@ -1,5 +1,7 @@
 """Commands that track which disks store each chunk, count the references to chunks, and collect garbage."""
 
+from collections.abc import Iterable
+from itertools import chain, zip_longest
 from typing import ClassVar
 
 import msgspec
@@ -167,6 +169,11 @@ KEPT_PREFIX_BYTES = 4
 def split_prefixes(joined: bytes) -> list[bytes]:
     """Split concatenated prefixes of chunk ids."""
     return [joined[at : at + KEPT_PREFIX_BYTES] for at in range(0, len(joined), KEPT_PREFIX_BYTES)]
+
+
+def interleave_prefixes(lists: Iterable[Iterable[bytes]]) -> list[bytes]:
+    """Return the distinct prefixes of the chunk ids of several transfers, the most urgent of each transfer first."""
+    return [*{one[:KEPT_PREFIX_BYTES]: None for one in filter(None, chain.from_iterable(zip_longest(*lists)))}]
 
 
 def mark_garbage_cursor(revision: int) -> bytes:

@@ -9,6 +9,7 @@ import h11
 import pytest
 import trio
 
+from api.core.data.chunks_in_use import find_chunks_in_use
 from api.edge.cache import files, fills
 from api.protocols.origin import chunks
 from api.protocols.origin.protocol import CHUNK_TICKET_S, CLIENT, CREDENTIAL, References, decode
@@ -18,6 +19,7 @@ from chunkd.protocol.fingerprints import Fingerprints
 from cluster.disk import Disk
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
+from metaraft.protocol.commands.chunks import KEPT_PREFIX_BYTES
 from tests.api.edge.running_edge import add_edge, running_edge
 from tests.api.whole_cluster import KEY, running_cluster
 from tests.polling import until
@@ -257,3 +259,19 @@ async def test_a_client_that_stops_reading_holds_no_chunk_and_continues_at_its_b
                 received += piece
         assert received.partition(b"\r\n\r\n")[2] == LONG
         assert edge.counters.fetched_bytes > len(LONG)
+
+
+@pytest.mark.slow
+async def test_an_early_collection_keeps_the_chunks_of_a_download_through_an_edge(tmp_path):
+    async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
+        await cluster.put("/objects/long", LONG)
+        references = await references_of(cluster, edge, "/objects/long")
+        first, second = (one.chunk_id[:KEPT_PREFIX_BYTES] for one in references.chunks)
+        assert await find_chunks_in_use(cluster.apps.nodes) == []
+        async with edge.cache.open(references) as download:
+            assert await find_chunks_in_use(cluster.apps.nodes) == [first, second]
+            sent = 0
+            while sent < CHUNK_BYTES:
+                sent += len(await anext(download))
+            await until(lambda: [one.chunk_ids() for one in cluster.apps.edge_gate.downloads] == [[second]])
+        await until(lambda: not [*cluster.apps.edge_gate.downloads])
