@@ -20,7 +20,10 @@ import sys
 from collections.abc import Buffer, Sequence
 from pathlib import Path
 from typing import IO
+lazy import shutil
+lazy import tempfile
 
+from cluster.btrfs import read_quota
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import IS_LINUX, fcntl, libc
@@ -47,6 +50,7 @@ _IOV_MAX = 1024  # the most buffers that one pwritev(2) accepts
 _KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 _PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE from linux/falloc.h
 _FUSE_SUPER_MAGIC = 0x6573_5546  # from linux/magic.h
+_BTRFS_SUPER_MAGIC = 0x9123_683E
 _Statfs = ctypes.c_long * 32  # large enough for struct statfs, whose first field is the type
 
 type Bytes = bytes | memoryview
@@ -123,9 +127,9 @@ class Disk:
         return free_bytes(directory)
 
     def total_and_free_bytes(self, path: Path) -> tuple[int, int]:
-        """Return the (total, free) bytes of the file system. Free is 0 if no inodes are left for new files."""
-        found = os.statvfs(path)
-        return found.f_blocks * found.f_frsize, 0 if _lacks_inodes(found) else found.f_bavail * found.f_frsize
+        """Return the (total, free) bytes within the file system and its quota. Free is 0 if no inodes are left."""
+        total, free = _space_within_quota(path, found := os.statvfs(path))
+        return total, 0 if _lacks_inodes(found) else free
 
     # Operations on files
 
@@ -140,6 +144,11 @@ class Disk:
     def create_new(self, path: Path) -> int:
         """Open a new file (0600) for writing; the name must not exist, not even as a symbolic link."""
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+
+    def create_unnamed(self, directory: Path) -> int:
+        """Open a new file in a folder, which disappears when it is closed."""
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+            return os.dup(file.fileno())
 
     def open(self, path: Path) -> int:
         """Open an existing file for reading and writing."""
@@ -365,14 +374,38 @@ def sync_new_name_on_fuse(file: Path) -> None:
 
 def is_on_fuse(path: Path) -> bool:
     """Return whether the path exists and is on a FUSE file system."""
+    return _has_file_system_type(path, _FUSE_SUPER_MAGIC)
+
+
+def is_on_btrfs(path: Path) -> bool:
+    """Return whether the path exists and is on btrfs."""
+    return _has_file_system_type(path, _BTRFS_SUPER_MAGIC)
+
+
+def _has_file_system_type(path: Path, magic: int) -> bool:
     found = _Statfs()
-    return IS_LINUX and libc.statfs(os.fsencode(path), found) == 0 and found[0] == _FUSE_SUPER_MAGIC
+    return IS_LINUX and libc.statfs(os.fsencode(path), found) == 0 and found[0] & 0xFFFF_FFFF == magic
 
 
 def free_bytes(directory: Path) -> int:
-    """Return the free space of the folder's file system, in bytes."""
-    found = os.statvfs(directory)
-    return found.f_bavail * found.f_frsize
+    """Return the free space of the folder within its file system and its quota, in bytes."""
+    return _space_within_quota(directory, os.statvfs(directory))[1]
+
+
+def total_and_free_bytes(path: Path) -> tuple[int, int]:
+    """Return the (total, free) bytes of a path within its file system and its quota."""
+    if is_on_btrfs(path):
+        return _space_within_quota(path, os.statvfs(path))
+    total, _, free = shutil.disk_usage(path)  # unlike statvfs, this also works on Windows
+    return total, free
+
+
+def _space_within_quota(path: Path, found: os.statvfs_result) -> tuple[int, int]:
+    total, free = found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
+    # btrfs reports no inodes, which spares most other file systems a second system call.
+    if not found.f_files and is_on_btrfs(path) and (quota := read_quota(path, found.f_fsid)):
+        return min(total, quota[0]), min(free, quota[1])
+    return total, free
 
 
 def is_read_only(path: Path) -> bool:

@@ -64,6 +64,11 @@ class FaultyDisk(Disk):
         return self._opened(path, super().create(path), dirty=True)
 
     @override
+    def create_unnamed(self, directory: Path) -> int:
+        self._call("create_unnamed", directory)
+        return self._opened(directory, super().create_unnamed(directory))
+
+    @override
     def create_new(self, path: Path) -> int:
         self._call("create_new", path)
         return self._opened(path, super().create_new(path), dirty=True)

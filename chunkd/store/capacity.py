@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from chunkd.protocol.messages import Count
+from chunkd.store.hidden_quota import HiddenQuota
 from chunkd.store.layout import Layout, list_spaces, replace_both_file_copies
 from cluster.disk import Disk, describe_inode_shortage, write_file
 from cluster.errors import UNDECODABLE, Refused
@@ -39,6 +40,7 @@ class Capacity:
         self.volume = volume_of_folder(layout.root)
         self.volume_space = (0, 0)
         self.shares_drive_with_member: Callable[[], bool] = lambda: False
+        self.hidden_quota = HiddenQuota(disk, layout.temp)
         self._disk = disk
         self._layout = layout
         self._used_bytes = 0
@@ -111,7 +113,9 @@ class Capacity:
 
     def total_and_free_bytes(self) -> tuple[int, int]:
         """Return the disk's total and free bytes, taking its capacity into account. Raises OSError."""
-        total, free = self.volume_space = self._disk.total_and_free_bytes(self._layout.root)
+        total, free = self._disk.total_and_free_bytes(self._layout.root)
+        free = 0 if self.hidden_quota.is_exhausted else free
+        self.volume_space = total, free
         if bytes_max := self.bytes_max:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
@@ -133,6 +137,8 @@ class Capacity:
     def describe_why_disk_is_full(self, free: int, limits: Limits) -> str:
         """Return a message that explains why the disk is full, given its free bytes."""
         root = self._layout.root
+        if self.hidden_quota.is_exhausted:
+            return f"{root} has exhausted a quota of its file system"
         with suppress(OSError):
             if inodes := describe_inode_shortage(root):
                 return inodes

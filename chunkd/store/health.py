@@ -27,6 +27,7 @@ class DiskHealth:
         self.state: DiskState = "ok"
         self.reason = ""
         self.errors = 0
+        self.on_quota_exceeded: Callable[[], None] = lambda: None
         self._on_change = on_change
         self._is_final = False
 
@@ -57,6 +58,8 @@ class DiskHealth:
         """Return the error to raise for a failed write, fsync or rename. If the failure is persistent, also change the
         disk's state."""
         what = f"{operation}: {error.strerror or error}"
+        if error.errno == errno.EDQUOT:
+            self.on_quota_exceeded()
         if error.errno in DISK_FULL_ERRNOS:
             return Unavailable("DiskFull", f"no space left: {what}")
         if error.errno in OUT_OF_RESOURCES:

@@ -112,6 +112,7 @@ class Store:
         self.health = health or DiskHealth()
         self.seen = SeenRevisions(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
+        self.health.on_quota_exceeded = self.capacity.hidden_quota.record_failure
         self._trash = Trash(self._disk, self._layout, self.capacity, timings.trash_s, wall)
         self._files = FileTable(self._disk, self._layout)
         self._table = PackTable(timings.trash_s, wall)
@@ -158,6 +159,8 @@ class Store:
         self._quarantined = {name: file_size(self._layout.quarantine_path(name)) for name in quarantined if name}
         self.capacity.load()
         self._try_repair_layout()
+        if self.health.state == "ok":
+            self.capacity.hidden_quota.hold_ballast()
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
         self.packs = Packs(folder, self.record_missing_chunk, lambda: self.is_on_hard_drive)
@@ -252,6 +255,7 @@ class Store:
             self.wait_until_chunks_listed()
             self.packs.close()
             self.capacity.save_used_bytes()
+            self.capacity.hidden_quota.close()
             self._format.close()
             self._disk.close(self._lock)
             self._lock = -1
@@ -877,6 +881,8 @@ class Store:
         before they send a body.
         """
         try:
+            if self.health.state == "ok":
+                self.capacity.hidden_quota.check_again()
             total, free = self.capacity.total_and_free_bytes()
             reserve = self.capacity.reserve_bytes(self._limits, free)
             full = free < reserve + CHUNK_BYTES + DATA_OFFSET and not self._can_free_space()

@@ -1,11 +1,11 @@
 """Collects the planner's input (`cluster.planner`) from a server's folders, disks and records."""
 
-import shutil
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from cluster.config import Config
+from cluster.disk import total_and_free_bytes
 from cluster.local.server_layout import ServerLayout, default_redundancy
 from cluster.planner.model import Choices, Drive, Server
 from cluster.volumes import is_on_spinning_drive, volume_of_folder
@@ -25,7 +25,7 @@ def measure_new_drive(folder: Path) -> Drive:
     """Return the drive of a folder that has no data yet, and need not exist. Blocks, and raises OSError if the drive
     fails."""
     existing = next(one for one in (folder, *folder.parents) if one.exists())
-    (total, _, free), volume = shutil.disk_usage(existing), volume_of_folder(existing)
+    (total, free), volume = total_and_free_bytes(existing), volume_of_folder(existing)
     spins = is_on_spinning_drive(existing)
     return Drive(str(folder), total, free, total - free, spins, file_system=volume.file_system, device=volume.drive)
 

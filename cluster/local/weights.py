@@ -1,9 +1,10 @@
 """Computes the placement weight of a new disk from its size, so that all disks fill at the same rate."""
 
-import shutil
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+
+from cluster.disk import total_and_free_bytes
 
 FIRST_WEIGHT = 100
 """The weight of a cluster's first disk, which sets the scale."""
@@ -12,7 +13,7 @@ FIRST_WEIGHT = 100
 def file_system_size_bytes(folder: Path) -> int:
     """Return the size of the file system that contains or would contain a folder, or 0 if unknown. May block."""
     with suppress(OSError):
-        return shutil.disk_usage(next(one for one in (folder, *folder.parents) if one.exists())).total
+        return total_and_free_bytes(next(one for one in (folder, *folder.parents) if one.exists()))[0]
     return 0
 
 

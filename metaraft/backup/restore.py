@@ -27,13 +27,13 @@
 
 import contextlib
 import os
-import shutil
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig
+from cluster.disk import total_and_free_bytes
 from cluster.errors import Refused
 from cluster.local.restored import restored_backup_run
 from metaraft.backup.backup_file import read_manifest, verify_database_hash
@@ -86,7 +86,7 @@ def restore_member_from_backup(file: Path, config: Config, node: MemberConfig) -
 
     def write_database(target: Path) -> None:
         needed = manifest.size + config.limits.free_bytes_min
-        free = shutil.disk_usage(target.parent).free
+        free = total_and_free_bytes(target.parent)[1]
         if free < needed:
             message = (
                 f"{target.parent} has only {free} bytes free, but the database needs {manifest.size} bytes plus "

@@ -1,10 +1,9 @@
 """The free space on a member's drive, and the message that the operator gets when it is low."""
 
-import shutil
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from cluster.disk import describe_inode_shortage
+from cluster.disk import describe_inode_shortage, total_and_free_bytes
 from cluster.limits import Limits
 from cluster.text import human_bytes
 
@@ -24,8 +23,8 @@ class DriveSpace(NamedTuple):
 
         Blocks; call it in a thread, because the drive may hang. Raises OSError if the drive fails.
         """
-        found = shutil.disk_usage(folder)
-        return cls(folder, found.free, found.total, describe_inode_shortage(folder))
+        total, free = total_and_free_bytes(folder)
+        return cls(folder, free, total, describe_inode_shortage(folder))
 
     def is_low(self, limits: Limits) -> bool:
         return bool(self.inodes) or limits.is_low_on_space(self.total, self.free)

@@ -9,7 +9,6 @@ Rules:
 """
 
 import os
-import shutil
 import weakref
 import zlib
 from collections.abc import Callable
@@ -21,6 +20,7 @@ import trio
 lazy from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from cluster.config import Config
+from cluster.disk import total_and_free_bytes
 from cluster.errors import Unavailable
 from cluster.fairness import drive_stalled_at
 from cluster.limits import DRIVE_WAIT_S
@@ -72,7 +72,7 @@ class _UnnamedFile:
         self._fd = -1
 
     def write(self, data: bytes, offset: int) -> bool:
-        total, _, free = shutil.disk_usage(self._folder.path)
+        total, free = total_and_free_bytes(self._folder.path)
         if self._folder.limits.is_disk_nearly_full(total, free):
             return False
         if self._fd < 0:

@@ -16,6 +16,7 @@ import trio
 from api.edge.cache import files
 from api.edge.cache.fifo import S3Fifo
 from chunkd.protocol.chunk_format import DATA_OFFSET
+from cluster.disk import total_and_free_bytes
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.log import get_logger
 
@@ -130,8 +131,8 @@ class CacheStore:
             return
         self._measured_at = trio.current_time()
         with suppress(OSError):
-            disk = os.statvfs(self._folder)
-            spare = disk.f_bavail * disk.f_frsize - min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 20)
+            total, free = total_and_free_bytes(Path(self._folder))
+            spare = free - min(RESERVE_BYTES, total // 20)
             self._capacity = max(0, min(self.size_bytes, self.used_bytes + spare))
 
     def _evict_chunks_over_capacity(self) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
 from chunkd.protocol.messages import DiskState
+from chunkd.store import hidden_quota
 from chunkd.store.store import Store
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
@@ -49,7 +50,6 @@ def store(tmp_path: Path, disk: FailingDisk) -> Iterator[Store]:
         ("create_new", errno.EIO, "DiskFailed", "failed"),
         ("create_new", errno.EMFILE, "Overloaded", "ok"),
         ("write", errno.ENOSPC, "DiskFull", "ok"),
-        ("write", errno.EDQUOT, "DiskFull", "ok"),
         ("write", errno.EIO, "DiskFailed", "failed"),
         ("fdatasync", errno.EIO, "DiskFailed", "failed"),
         ("fdatasync", errno.ENOSPC, "DiskFull", "ok"),
@@ -105,6 +105,21 @@ def test_a_disk_that_failed_stays_failed_and_serves_reads(store: Store, disk: Fa
     state, reason, _, _ = store.state()
     assert (state, "injected" in reason) == ("failed", True)
     assert read(store, name) == b"kept"
+
+
+def test_a_disk_is_full_from_an_exceeded_quota_until_a_trial_write_fits(store, disk, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(hidden_quota, "TRIAL_INTERVAL_S", 0)
+    name = put(store, b"kept")
+    disk.fail("write", errno.EDQUOT)
+    with pytest.raises(Unavailable, match="no space left"):
+        put(store, b"refused")
+    state, reason, _, free = store.state()
+    assert (state, "quota" in reason, free, store.is_nearly_full()) == ("full", True, 0, True)
+    assert read(store, name) == b"kept"
+    disk.heal()
+    assert store.state()[0] == "ok"
+    assert not any((tmp_path / "disk/temp").iterdir())
+    put(store, b"accepted")
 
 
 def test_a_disk_is_full_below_its_reserve(disk: FailingDisk, tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ their number. So a variable that is left in a compose file never accepts a large
 
 import os
 import shlex
-import shutil
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -27,6 +26,7 @@ from api.migration.minio.drives.kept_files import KeptFiles, can_delete, find_ke
 from api.migration.minio.drives.layout import FORMAT_FILE
 from api.migration.minio.drives.survey import ContentKind, ContentTotals
 from api.migration.minio.takeover.findings import MinioDataAndSettings
+from cluster.disk import total_and_free_bytes
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.local.server_drives import measure_new_drive
@@ -144,15 +144,15 @@ class TakeoverPlan:
         """Return the required, free and reserved space of each file system."""
         storage, folders, limits = self.storage, self.folders, limits or self.limits
         existing = {folder: next(one for one in (folder, *folder.parents) if one.exists()) for folder in folders}
-        usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
+        usage = {folder: total_and_free_bytes(existing[folder]) for folder in folders}
         groups = defaultdict[object, list[Path]](list)
         for folder, existing_path in existing.items():
             groups[volume_of_folder(existing_path).file_system or existing_path.stat().st_dev].append(folder)
-        sizes = {folder: usage[folder].total // len(group) for group in groups.values() for folder in group}
+        sizes = {folder: usage[folder][0] // len(group) for group in groups.values() for folder in group}
         shares = dict(zip(sizes, shares_of_data(storage, [*sizes.values()]), strict=True))
         spaces = []
         for group in groups.values():
-            total, _, free = usage[group[0]]
+            total, free = usage[group[0]]
             if used := sum(self.used.get(one, 0) for one in group):
                 free += used + _RESTART_TOLERANCE_BYTES
             share = sum(shares[one] for one in group)

@@ -65,7 +65,7 @@ async def test_the_cache_shrinks_to_leave_capacity_on_its_disk(tmp_path, monkeyp
     before = CacheStore(tmp_path, GIB)
     for number in range(4):
         add(before, number)
-    disk = SimpleNamespace(f_frsize=1, f_blocks=100 * GIB, f_bavail=RESERVE_BYTES - 200 * KIB)
+    disk = SimpleNamespace(f_frsize=1, f_blocks=100 * GIB, f_bfree=0, f_bavail=RESERVE_BYTES - 200 * KIB)
     monkeypatch.setattr(os, "statvfs", lambda _folder: disk)
     store = CacheStore(tmp_path, GIB)
     add(store, 4)
