@@ -3,19 +3,25 @@
 Two processes get equal identifiers only if they run under the same kernel, as the containers of one machine do. The
 identifiers change when the machine restarts, so they are never stored.
 
-Partitions and logical volumes count as the drive below them. A device that spans several drives, such as a RAID or a
-ZFS pool, counts as one drive. Sharing that the kernel cannot see is not detected: virtual disks or network shares on
-common hardware count as different drives.
+Partitions and logical volumes count as the drive below them. A device that spans several drives, such as a RAID,
+counts as one drive. The name of such a device, and that of an unknown drive, has a form that `cluster.drive_losses`
+understands. Virtual disks on common hardware count as different drives, because the kernel cannot see that sharing.
 
 Sources: proc_pid_mountinfo(5), proc_pid_fdinfo(5), sysfs(5).
 """
 
+import errno
 import os
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+
+from cluster import btrfs
+from cluster.disk import is_on_fuse
+from cluster.drive_losses import SPAN_SEPARATOR, UNKNOWN_SUFFIX
 
 
 class Volume(msgspec.Struct, frozen=True, array_like=True):
@@ -27,7 +33,7 @@ class Volume(msgspec.Struct, frozen=True, array_like=True):
     @property
     def drive_name(self) -> str:
         """The kernel's name of the drive, such as `sda`. Empty if the file system has no block device."""
-        name = self.drive.partition("/")[2]
+        name = self.drive.partition("/")[2].partition(SPAN_SEPARATOR)[0].removesuffix(UNKNOWN_SUFFIX)
         return "" if name[:1].isdigit() else name
 
 
@@ -41,9 +47,12 @@ class Capacity(msgspec.Struct, frozen=True):
 
 def volume_of_folder(folder: Path) -> Volume:
     """Return the file system and drive that contain a folder. Blocks; call it in a thread."""
-    with suppress(OSError, KeyError):
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
-        found = volume_of_mount(_read_mounts()[_mount_id(folder)], Path("/sys"))
+    with suppress(OSError):
+        boot, mount_id = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip(), _mount_id(folder)
+        if (line := _read_mounts().get(mount_id)) is None:  # a chroot does not list its own mount
+            device = folder.stat().st_dev
+            line = f"0 0 {os.major(device)}:{os.minor(device)} / / rw - unknown none"
+        found = volume_of_mount(line, Path("/sys"), btrfs.list_devices(folder) if " - btrfs " in line else ())
         return Volume(f"{boot}/{found.file_system}", f"{boot}/{found.drive}")
     return Volume()
 
@@ -122,10 +131,17 @@ def describe_missing_durability(folder: Path) -> str:
         kind = _file_system_type(next(one for one in (folder, *folder.parents) if os.path.exists(one)))
         if kind in ("fuse.sshfs", "fuse.rclone", "fuse.s3fs", "fuse.gcsfuse", "fuse.goofys", "fuse.geesefs"):
             return (
-                f"{folder} is on {kind}, a FUSE file system without atomic and durable renames, so a crash can lose "
-                "acknowledged writes. Use a local drive"
+                f"{folder} is on {kind}, a FUSE file system without atomic and durable renames, so Trilith stores no "
+                "data there. Use a local drive"
             )
     return ""
+
+
+def missing_durability_error(folder: Path) -> OSError | None:
+    """Return the error with which a node treats a folder as read-only because its writes would not be durable, or None.
+    Blocks."""
+    reason = is_on_fuse(folder) and describe_missing_durability(folder)
+    return OSError(errno.EROFS, reason) if reason else None
 
 
 def _file_system_type(folder: Path) -> str:
@@ -161,7 +177,7 @@ def is_mount_point(folder: Path) -> bool:
     return _mount_id(folder) != _mount_id(folder / "..")
 
 
-def volume_of_mount(line: str, sysfs: Path) -> Volume:
+def volume_of_mount(line: str, sysfs: Path, btrfs_devices: Sequence[Path] = ()) -> Volume:
     """Return the volume for a line of mountinfo, with names that are unique only within this machine.
 
     It uses the line's device number instead of `st_dev`, which differs between the subvolumes of one btrfs.
@@ -170,20 +186,39 @@ def volume_of_mount(line: str, sysfs: Path) -> Volume:
     kind, source, *_ = line.partition(" - ")[2].split(" ")
     if kind == "zfs":  # the datasets of a pool share its free space
         pool = f"zfs:{source.partition('/')[0]}"
-        return Volume(pool, pool)
+        return Volume(pool, pool + UNKNOWN_SUFFIX)
+    if kind == "tmpfs":  # it is on no drive at all
+        return Volume(number, number)
+    devices = sorted(one.resolve() for one in btrfs_devices or _find_block_device(number, source, sysfs))
+    drives = sorted({drive for device in devices for drive in _drives_below(device)})
+    if len(drives) > 1:
+        top = devices[0].name if len(devices) == 1 and not (devices[0] / "partition").exists() else drives[0]
+        return Volume(number, top + SPAN_SEPARATOR + "+".join(drives))
+    return Volume(number, drives[0] if drives else number + UNKNOWN_SUFFIX)
+
+
+def _find_block_device(number: str, source: str, sysfs: Path) -> list[Path]:
+    """Return the folder in sysfs of a mount's device, if it can be found."""
     devices = [sysfs / "dev/block" / number]
-    if source.startswith("/dev/"):  # btrfs reports a virtual device number, so also try the source
+    if source.startswith("/dev/"):  # btrfs and fuseblk report a virtual device number, so also try the source
         devices.append(sysfs / "class/block" / Path(source).resolve().name)
-    return Volume(number, next((_underlying_drive(device) for device in devices if device.exists()), number))
+    if found := [device for device in devices if device.exists()]:
+        return found[:1]
+    # Podman hides /sys/dev, and a container has no /dev/mapper.
+    for name, wanted in (("dev", number), ("dm/name", source.removeprefix("/dev/mapper/"))):
+        for file in sysfs.glob(f"class/block/*/{name}") if source.startswith("/dev/") else ():
+            with suppress(OSError):
+                if file.read_text(errors="replace").strip() == wanted:
+                    return [file.parents[name.count("/")]]
+    return []
 
 
-def _underlying_drive(device: Path) -> str:
-    """Return the name of the single drive below a block device, or the device's own name if it spans several drives."""
+def _drives_below(device: Path) -> set[str]:
+    """Return the names of the drives that store a block device."""
     device = device.resolve()
     if (device / "partition").exists():
-        return _underlying_drive(device.parent)
-    below = {_underlying_drive(lower) for lower in device.glob("slaves/*")}
-    return below.pop() if len(below) == 1 else device.name
+        return _drives_below(device.parent)
+    return {drive for lower in device.glob("slaves/*") for drive in _drives_below(lower)} or {device.name}
 
 
 def _read_mounts() -> dict[str, str]:

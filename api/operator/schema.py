@@ -327,7 +327,7 @@ class ClassFacts(msgspec.Struct):
     `usable_bytes` estimates how many more bytes of objects fit.
 
     When no replica is missing, the class survives the loss of `survives_disks` disks, and of a zone if `survives_zone`
-    is true. `shares_drives` means that several of its disks are on one drive, and would fail together. `shortage` is
+    is true. `shares_drives` means that several of its disks may be on one drive, and then fail together. `shortage` is
     the reason why its disks are insufficient for its scheme.
     """
 

@@ -1,10 +1,10 @@
 """Describes a server's layout, and the steps of a plan, to its owner."""
 
-from collections import Counter
 from collections.abc import Collection, Iterator
 from copy import replace
 from itertools import accumulate
 
+from cluster.drive_losses import is_drive_unknown, worst_losses
 from cluster.planner.model import Drive, Plan, Redundancy, Server
 from cluster.text import human_bytes, plural
 lazy from cluster.planner.space import capacities, usable_bytes_of_server
@@ -29,18 +29,20 @@ def describe_layout(server: Server) -> str:
 
 
 def describe_protection(server: Server) -> str:
-    """Return which losses of drives a layout survives. Folders on the same drive count as one drive."""
-    files = Counter(one.device or one.folder for one in server.drives if one.has_objects)
-    members = Counter(one.device or one.folder for one in server.drives for _ in range(one.members))
-    worst = sorted(files.values(), reverse=True)
+    """Return which losses of drives a layout survives. Folders that may be on the same drive count as one drive."""
+    with_objects = [one.device or one.folder for one in server.drives if one.has_objects]
+    members = worst_losses(one.device or one.folder for one in server.drives for _ in range(one.members))
+    worst = worst_losses(with_objects)
     losses = sum(sum(worst[:count]) <= server.default.parity for count in range(1, len(worst)))
-    has_quorum = 2 * max(members.values(), default=0) < members.total()
+    has_quorum = 2 * max(members, default=0) < sum(members)
     if not losses:
         shared = "the folders share a drive, so " * (worst[:1] > [1] and server.default.parity > 0)
         text = f"{shared}objects do not survive the loss of their drive"
+        if shared and any(map(is_drive_unknown, with_objects)):
+            text = "the system does not show whether the folders share a drive, so objects may not survive its loss"
     else:
         text = f"objects survive the loss of any {plural(losses, 'drive') if losses > 1 else 'one drive'}"
-        if risk := describe_metadata_risk([*members.values()], members.total(), losses):
+        if risk := describe_metadata_risk(members, sum(members), losses):
             text += f", but {risk}"
         if has_quorum and len(worst) > 2:
             text += "; the server keeps serving without any one drive"

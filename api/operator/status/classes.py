@@ -1,6 +1,5 @@
 """The status section for storage classes: their content, their free space, and whether they have enough disks."""
 
-from collections import Counter
 from itertools import accumulate
 
 from api.core.data.coding.bucket_schemes import parse_storage_scheme, tolerated_disk_losses
@@ -10,6 +9,7 @@ from api.operator.schema import ClassFacts, StatusFacts
 from api.operator.status.codings import read_redundancy_schemes_in_use
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
+from cluster.drive_losses import worst_losses
 from cluster.planner.text import describe_metadata_risk
 from cluster.text import plural
 from metaraft.protocol.classes import STANDARD, describe_disk_shortage, pool_disks, writable_disks
@@ -53,13 +53,12 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     first.survives_disks = min([first.survives_disks, *map(tolerated_disk_losses, (*schemes, *default))])
     first.survives_zone &= first.survives_disks > 0
     for one in facts.classes:
-        disks_by_drive = Counter(status.volume.drive for status in statuses if status.name in one.disks)
-        lost = accumulate(sorted(disks_by_drive.values(), reverse=True))
-        one.survives_drives, drives = sum(disks <= one.survives_disks for disks in lost), disks_by_drive.keys() - {""}
-        members = Counter(
-            drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) in drives
+        drives = [status.volume.drive for status in statuses if status.name in one.disks]
+        one.survives_drives = sum(disks <= one.survives_disks for disks in accumulate(worst_losses(drives)))
+        members = worst_losses(
+            drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) and drive in drives
         )
-        one.may_need_recovery = bool(describe_metadata_risk(members.values(), len(survey.members), one.survives_disks))
+        one.may_need_recovery = bool(describe_metadata_risk(members, len(survey.members), one.survives_disks))
     facts.usable_bytes = first.usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
@@ -115,7 +114,7 @@ def _build_class_status(defined: DefinedClass, space: SpaceInfo, survey: StatusI
         usable_bytes=usable,
         survives_disks=max(0, survives),
         survives_zone=lacks is None and survives > 0 and Zones.from_disks(space.disks).count >= ZONES_MIN,
-        shares_drives=len({*drives}) < len(drives),
+        shares_drives=max(worst_losses(drives), default=0) > 1,
         shortage=lacks,
         copies=scheme_for_part(scheme, 0).disks,
         coded=(scheme.k, scheme.m) if isinstance(scheme, ErasureCoded) else None,

@@ -8,7 +8,6 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * The lost disks have at most m fragments of any stripe.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs, j
 from api.operator.status.rewrites import read_rewrites
 from api.operator.status.risk import is_converting, read_first_chunks
 from api.runtime.http.counters import MetricDefinition
+from cluster.drive_losses import failure_groups, is_drive_unknown, worst_losses
 from cluster.local.server_layout import COPIES, read_layout, should_grow_to_three_copies
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.planner.text import describe_metadata_risk
@@ -244,6 +244,15 @@ class ClusterLayout:
         """Group the members and disks into failure domains by `key`: their host, drive or zone."""
         return group_by([*self.members, *self.disks], key)
 
+    def drive_domains(self) -> dict[str, list[DiskLocation]]:
+        """Return the members and disks that the loss of each drive may take, starting with those that surely are on it.
+        The nodes that have never reported a drive have the empty key."""
+        by_name, domains = self.failure_domains(lambda site: site.drive), {}
+        for group in failure_groups(by_name):
+            names = sorted((name for name in by_name if name in group), key=is_drive_unknown)
+            domains[",".join(names)] = [site for name in names for site in by_name[name]]
+        return domains
+
     def why_loss_is_not_survived(self, lost: Sequence[DiskLocation]) -> str:
         """Return the reason why the cluster does not survive the loss of these members and disks, or the empty
         string."""
@@ -276,14 +285,16 @@ def assess_failure_tolerance(
     """Compute which host, drive and zone failures a cluster's layout survives. `is_spread` is false while replicas of a
     chunk share a host or a drive."""
     hosts = cluster.failure_domains(lambda site: site.host)
-    drives = cluster.failure_domains(lambda site: site.drive)
+    drives = cluster.drive_domains()
     host_harms, drive_harms = _unsurvivable_losses(cluster, hosts), _unsurvivable_losses(cluster, drives)
     survives_drive = not drive_harms.keys() - {""}
     # A node has never reported its drive; losing that drive is at worst like losing the node's whole host.
     if "" in drives:
         survives_drive &= not host_harms
     lines, drive_lines = [], []
-    if len(hosts) == len(drives) == 1 and "" not in drives:
+    if len(hosts) == len(drives) == 1 and _may_be_several_drives(*drives.values()):
+        lines += (drive_lines := ["the system does not show whether the nodes share a drive: its loss may lose data"])
+    elif len(hosts) == len(drives) == 1 and "" not in drives:
         disks = f"all {len(cluster.disks)} disks are on " if len(cluster.disks) > 1 else ""
         lines += (drive_lines := [f"{disks}one drive: no protection against its loss"])
     elif not is_spread and not host_harms:
@@ -301,6 +312,12 @@ def assess_failure_tolerance(
     return ProtectionFacts(
         not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines, risk
     )
+
+
+def _may_be_several_drives(sites: Iterable[DiskLocation]) -> bool:
+    """Return whether nodes are in one failure domain only because some of their drives are unknown."""
+    names = {site.drive for site in sites}
+    return len(names) > 1 and any(map(is_drive_unknown, names))
 
 
 def _unsurvivable_losses(cluster: ClusterLayout, domains: dict[str, list[DiskLocation]]) -> dict[str, str]:
@@ -325,7 +342,8 @@ def _describe_drive_loss(
 ) -> Iterator[str]:
     def title(drive: str) -> str:
         node = drives[drive][0].name
-        return f"the drive of {node if is_spread else folders.get(node, node)}"
+        doubt = ", which nodes with an unknown drive may share" * _may_be_several_drives(drives[drive])
+        return f"the drive of {node if is_spread else folders.get(node, node)}{doubt}"
 
     if is_spread and len(drives) == 1:
         yield "all hosts store their data on the same drive of one machine, so there is no protection against its loss"
@@ -351,11 +369,12 @@ def _describe_coding_tolerance(cluster: ClusterLayout) -> Iterator[str]:
     """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives, or if
     the members on these drives survive fewer failures."""
     drives = [site.drive for site in cluster.disks if site.drive]
-    shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
-    members = Counter(site.drive for site in cluster.members if site.drive in drives)
+    verb = "share" if len({*drives}) < len(drives) else "may share"
+    shared = f"; but disks {verb} drives" if max(worst_losses(drives), default=0) > 1 else ""
+    members = worst_losses(site.drive for site in cluster.members if site.drive in drives)
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
         verdict = f"erasure coding {scheme.k}+{scheme.m} survive the loss of {disks}"
         text = f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
-        risk = describe_metadata_risk(members.values(), len(cluster.members), scheme.m)
+        risk = describe_metadata_risk(members, len(cluster.members), scheme.m)
         yield text + (shared or (risk and f"; but {risk}"))

@@ -23,6 +23,7 @@ from api.operator.status.report import StatusInputs
 from api.operator.status.rewrites import read_rewrites
 from api.steward.repair.replica_plan import DiskSet, current_outages
 from chunkd.protocol.chunk_format import HASH_BYTES
+from cluster.drive_losses import failure_groups
 from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, parse_scheme, scheme_for_part
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
@@ -147,4 +148,6 @@ def _is_readable(chunk: ListedChunk, disks: Set[bytes]) -> bool:
 
 def _share_one_drive(survey: StatusInputs, space: SpaceInfo, disks: Iterable[bytes]) -> bool:
     sites = {site.disk_id: site for site in HardwareLayout.from_registered_disks(space, survey.nodes).sites}
-    return len({(sites[one].host, sites[one].drive or one) for one in disks if one in sites}) < 2
+    found = [sites[one] for one in disks if one in sites]
+    # A disk that has reported no drive does not prove that there is a second one.
+    return len({one.host for one in found}) < 2 and len(failure_groups(one.drive for one in found if one.drive)) < 2

@@ -39,7 +39,7 @@ lazy from api.steward.host_sync import restarts
 lazy from chunkd.protocol import host_ceiling
 lazy from chunkd.protocol.cached_files import folder_for_cached_reads
 lazy from chunkd.store import store
-lazy from cluster import disk, identity, idle, installed, process, waits, wall_clock, work_folder
+lazy from cluster import disk, identity, idle, installed, process, volumes, waits, wall_clock, work_folder
 lazy from cluster.errors import Unavailable
 lazy from cluster.local import forks, public
 lazy from cluster.node_keys import peer_check
@@ -129,6 +129,7 @@ def _replace_system_calls() -> None:
     roots = work_folder.work_folder_roots
     replace_in_all_modules(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
     replace_attributes(mount_records, own_record_folders=lambda: [Path.cwd() / WORLD.process.host.name / "mounts"])
+    replace_attributes(volumes, volume_of_mount=lambda line, *_: volumes.Volume(*[line.split(" ")[2]] * 2))
     replace_attributes(cold_pages, count_major_faults=lambda: 0)
     replace_attributes(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 

@@ -223,6 +223,20 @@ def test_folders_on_one_drive_promise_no_protection():
     assert describe_protection(server) == "the folders share a drive, so objects do not survive the loss of their drive"
 
 
+@pytest.mark.parametrize(
+    ("devices", "text"),
+    [
+        ("a/1? a/2?", "the system does not show whether the folders share a drive, so objects may not survive"),
+        ("a/sda a/2?", "the system does not show whether the folders share a drive, so objects may not survive"),
+        ("a/sda a/sdb a/sdc a/4?", "objects survive the loss of any one drive"),
+        ("a/sda a/sdb a/sdc a/sdd", "objects survive the loss of any 2 drives"),
+    ],
+)
+def test_an_unknown_drive_is_not_a_separate_one(devices, text):
+    folders = [replace(one, device=name) for one, name in zip(drives("80 80 80 80"), devices.split(), strict=False)]
+    assert describe_protection(plan_first_start(folders, Choices()).after).startswith(text)
+
+
 def test_the_planner_agrees_with_the_data_path():
     assert SMALL_OBJECT_BYTES == CODED_BYTES_MIN
     assert {*placement_weights(started("80")).values()} == {

@@ -154,3 +154,20 @@ def test_no_host_may_be_lost_while_chunks_are_not_spread() -> None:
     assert facts.summary == [
         "the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts"
     ]
+
+
+@pytest.mark.parametrize(
+    ("drives", "line"),
+    [
+        ("1? 2? 3?", "the system does not show whether the nodes share a drive"),
+        ("sda sdb 3?", "no protection against the loss of the drive of meta-1, which nodes with an unknown drive may"),
+    ],
+)
+def test_an_unknown_drive_is_not_a_separate_one(drives, line):
+    layout, names = cluster("a1 a2 a3", "a1x a2y a3z"), [f"boot/{one}" for one in drives.split()]
+    members, disks = (
+        [replace(site, drive=name) for site, name in zip(sites, names, strict=True)]
+        for sites in (layout.members, layout.disks)
+    )
+    found = assess_failure_tolerance(replace(layout, members=members, disks=disks), [])
+    assert (found.survives_drive, found.drive_risk[: len(line)]) == (False, line)
