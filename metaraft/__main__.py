@@ -35,6 +35,7 @@ from cluster.outside_proxy import apply_outbound_config
 from cluster.process import initialize_node, notify_supervisor_ready, use_single_malloc_arena
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.tasks import leaf_exceptions
+from cluster.volumes import missing_durability_error
 from cluster.work_folder import server_folders
 from metaraft.backup.restore import restore_member_from_backup
 from metaraft.raft.log import LostEntries
@@ -111,6 +112,8 @@ def _run_member_with_read_only_fallback(config: Config, node: MemberConfig) -> i
         try:
             with translate_disk_errors():
                 held.enter_context(repair_files_before_start(config, node))
+            if refusal := missing_durability_error(config.path(node.directory)):
+                raise refusal
             return _check_last_crash_and_run_member(config, node)
         except Exception as error:
             damage = _describe_damage(error)

@@ -52,7 +52,6 @@ from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_memory_
 from cluster.ports import StartupListenSocket, format_listen_address, parse_listen_address, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
 from cluster.tasks import leaf_exceptions
-from cluster.volumes import describe_missing_durability
 from cluster.work_folder import is_work_folder
 lazy from api.host.member_dirs import spread_members_over_folders
 lazy from api.host.new_node import add_node, plan_chunk_daemon
@@ -135,8 +134,6 @@ def _require_startable_folder(spec: HostSpec, folder: Path) -> None:
             refuse_start_if_minio_data_unverified(config)
     if spec.is_server and (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
         require_shared_mmap(folder)
-    if (reason := describe_missing_durability(folder)) and (folder / FILE_NAME).exists():
-        print_message(f"warning: {reason}")  # a new cluster is refused, but existing data must stay accessible
 
 
 @restart_on_version_change()

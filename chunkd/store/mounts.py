@@ -4,7 +4,7 @@ import errno
 import os
 
 from chunkd.store.layout import Layout
-from cluster.volumes import has_file_system_aborted
+from cluster.volumes import has_file_system_aborted, missing_durability_error
 
 
 def predict_write_error(layout: Layout) -> OSError | None:
@@ -22,4 +22,4 @@ def predict_write_error(layout: Layout) -> OSError | None:
             return error
         if os.access(layout.root, os.R_OK) and not os.access(layout.root, os.W_OK):
             return OSError(errno.EROFS, f"user {os.getuid()} has no permission to write to the disk's directory")
-    return None
+    return missing_durability_error(layout.root)

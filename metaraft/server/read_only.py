@@ -30,7 +30,7 @@ from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tasks import in_thread
-from cluster.volumes import volume_of_folder
+from cluster.volumes import missing_durability_error, volume_of_folder
 from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
 from metaraft.protocol.addresses import config_with_membership, dial_address, listen_address
@@ -82,6 +82,8 @@ def find_readable_log_index(
 
 def unwritable_drive_error(folder: Path, cause: OSError) -> Unavailable:
     """Build the error with which a member refuses all commands because the drive of `folder` rejects writes."""
+    if refusal := missing_durability_error(folder):
+        return Unavailable("DriveReadOnly", f"{refusal.strerror}: stop Trilith, and move its folder there")
     why = os.strerror(cause.errno) if cause.errno else cause
     message = f"the drive of {folder} is not writable ({why}); writes resume automatically once it is writable again"
     return Unavailable("NoSpace" if cause.errno in DISK_FULL_ERRNOS else "DriveReadOnly", message)

@@ -21,6 +21,7 @@ from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.process import notify_supervisor_ready
 from cluster.tasks import in_thread, leaf_exceptions
+from cluster.volumes import missing_durability_error
 from metaraft.journal.segments import ALLOCATE_BYTES, SUFFIX, TEMPORARY_SUFFIX
 from metaraft.server.read_only import ReadOnlyMember
 from metaraft.storage.applier import DiskFailed, translate_disk_errors
@@ -115,6 +116,8 @@ def _try_write(journal: Path, needed_bytes: int) -> OSError | None:
 
     If the trial file is left behind, the next start removes it.
     """
+    if refusal := missing_durability_error(journal):
+        return refusal
     disk, trial = Disk(), journal / f"room{SUFFIX}{TEMPORARY_SUFFIX}"
     try:
         # The test write must not use up the last free bytes that other files need.

@@ -265,14 +265,20 @@ def test_a_power_cut_below_a_pool_loses_nothing(folder, last):
             assert last != "setting" or drives.seen(pool / "setting").read_bytes() == b"new"
 
 
-def test_a_mount_without_durable_renames_is_refused_unless_it_has_data(folder):
+def test_a_mount_without_durable_renames_serves_only_reads(folder):
     with Drives(folder) as drives:
         share = mount_share(drives, folder, "bindfs -f -o subtype=sshfs")
         assert "fuse.sshfs" in refusal(share / "new", enter=drives.enter)
         filled(folder / "below/old")
         with Server(share / "old", enter=drives.enter) as server:
             assert not server.lacks(OBJECTS)
-            assert "a crash can lose acknowledged writes" in server.said
+            for size in (10, 300_000):
+                assert server.http.s3("PUT", "/files/new", bytes(size)).status == 503
+            assert server.http.s3("DELETE", "/files/file-0").status == 503
+            block_until(lambda: "fuse.sshfs" in server.findings())
+        with Server(folder / "below/old") as server:
+            assert not server.lacks(OBJECTS)
+            server.put(contents(3))
 
 
 def test_a_pool_without_shared_mmap_is_refused_with_the_mount_option(folder):
