@@ -30,8 +30,8 @@ def with_cache_headers(headers: HeaderList, found: ObjectFound, request: Mapping
     # An SSE-C response depends on the key in a request header.
     if is_public(call) and (encryption is None or encryption.mode != "customer"):
         return [*headers, ("cache-control", default)] if own is None and default else headers
-    # A presigned link may request its own Cache-Control, which is then kept.
-    if own is None or call.principal.kind == "anonymous":
+    # Only the signer of a presigned URL can have chosen a value other than the object's, which is then kept.
+    if own == found.version.headers.get("cache-control") or call.principal.kind == "anonymous":
         others = [header for header in headers if header[0] != "cache-control"]
         headers = [*others, ("cache-control", make_private(own or default))]
     return [*headers, ("cdn-cache-control", "private")]

@@ -58,7 +58,7 @@ async def test_only_public_reads_may_be_shared_and_a_304_says_the_same():
             ("/default/sealed", CUSTOMER, ("private, max-age=60", "private", "Origin")),
             ("/objects/sealed", CUSTOMER, ("private, max-age=60", "private", None)),
             (link("plain"), {}, ("private, max-age=60", "private", "Origin")),
-            (link("own"), {}, ("public, max-age=5", "private", "Origin")),
+            (link("own"), {}, ("private, max-age=5", "private", "Origin")),
             (link("own", **{"response-cache-control": "no-store"}), {}, ("no-store", "private", "Origin")),
             ("/default/plain", signed("/default/plain"), (None, "private", None)),
             ("/default/own", signed("/default/own"), ("public, max-age=5", "private", "Authorization")),
