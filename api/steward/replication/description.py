@@ -17,6 +17,7 @@ from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
 from api.runtime.http.digests import DIGESTS
 from api.runtime.http.ranges import Span
 from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
+from metaraft.protocol.encryption import DEFAULT_KEY, Encryption
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
 from metaraft.protocol.replication import ReplicationRoute
 
@@ -116,6 +117,13 @@ def choose_checksum_algorithm(version: Version, pieces: Sequence[UploadPiece]) -
     return None
 
 
+def replica_key_name(encryption: Encryption, route: ReplicationRoute) -> str:
+    """Return the KMS key for a replica, or the empty string for the target's default key, which everybody may use."""
+    if encryption.mode != "kms":
+        return ""
+    return route.kms_key or ("" if encryption.key.name == DEFAULT_KEY else encryption.key.name)
+
+
 def replica_request_headers(version: Version, route: ReplicationRoute, now_ms: float, *, raw: bool) -> dict[str, str]:
     """Return the request headers that give a replica the metadata, tags, lock and encryption of a version.
 
@@ -138,8 +146,6 @@ def replica_request_headers(version: Version, route: ReplicationRoute, now_ms: f
     if version.lock is not None:
         headers.update(lock_headers(unexpired_object_lock(version.lock, now_ms)))
     if (encryption := version.encryption) is not None:
-        choice = EncryptionChoice(
-            encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context
-        )
+        choice = EncryptionChoice(encryption.mode, replica_key_name(encryption, route), encryption.context)
         headers.update(encryption_headers(choice, with_context=True))
     return headers

@@ -115,7 +115,8 @@ async def target_preserves_property[*A](
     Raises Refused (TargetLacks) if it does not and the operator has not allowed that loss.
     """
     is_allowed = loss in remote.target.losses
-    if remote.is_trilith and not is_allowed:  # a Trilith target refuses what it cannot preserve
+    # A Trilith target refuses what it cannot preserve. Its KMS keys are tested, to waste no upload.
+    if remote.is_trilith and not is_allowed and loss != "encryption":
         return True
     try:
         lack = await run_cached_feature_test(why_unsupported, remote, key, *arguments)
@@ -175,7 +176,7 @@ async def why_encryption_unsupported(remote: RemoteTarget, key: str, mode: Encry
                 shown = (await _put_test_part(remote, upload)).get(SSE) or upload.headers.get(SSE)
         except TrilithError as error:
             if http_status_of(error) != "500":
-                return _unsupported_reason(error)
+                return _unsupported_reason(error) + f"; it needs the KMS key {kms_key!r}" * bool(kms_key)
             lack = f"the store returns an error: {server_reason_of(error)}"
         else:
             return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"the store ignores SSE-{mode.upper()}"

@@ -45,6 +45,7 @@ from api.steward.replication.description import (
     choose_checksum_algorithm,
     origin_header_fits,
     plan_upload_pieces,
+    replica_key_name,
     replica_request_headers,
     to_equal_sized_pieces,
 )
@@ -157,14 +158,13 @@ class ReplicaWriter:
         allows."""
         remote, key, version = self.remote, self.key, self.found.version
 
-        async def can_encrypt(mode: EncryptionMode) -> bool:
-            kms_key = self.route.kms_key if mode == "kms" else ""
+        async def can_encrypt(mode: EncryptionMode, kms_key: str = "") -> bool:
             return await target_preserves_property(
                 "encryption", feature_trials.why_encryption_unsupported, remote, key, mode, kms_key
             )
 
         own = version.encryption
-        if own is not None and not await can_encrypt(own.mode):
+        if own is not None and not await can_encrypt(own.mode, replica_key_name(own, self.route)):
             weaker = replace(own, mode="s3", context={})
             version = replace(version, encryption=weaker if await can_encrypt("s3") else None)
         if version.tags and not await target_preserves_property(

@@ -5,9 +5,11 @@ import time
 import pytest
 import trio
 
+from api.core.encryption.headers import KEY_ID
 from cluster.limits import KIB, MIB
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.steward.replication.sites import BOTH, LOCK, rule, two_sites
+from tests.api.users import operator
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -180,6 +182,21 @@ async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_wi
         assert {*(await far.history())["both"]} == {*here["both"]}
         assert await near.body("both") == await far.body("both") == far.url.encode()
         await near.wait()
+
+
+@BOTH
+async def test_a_replica_gets_the_kms_key_of_the_same_name_or_fails(foreign, monkeypatch):
+    monkeypatch.setattr("api.steward.replication.feature_trials.UNSUPPORTED_CACHE_S", 0)
+    async with two_sites(foreign=foreign) as (near, far):
+        await operator(near.cluster, "POST", "/kms", {"name": "payroll"})
+        await near.replicate()
+        await near.put("k", b"x", x_amz_server_side_encryption="aws:kms", **{KEY_ID: "payroll"})
+        await until(near.link, lambda link: link["failed"])
+        assert "payroll" in await near.wait(code=1)
+        assert await far.history() == {}
+        await operator(far.cluster, "POST", "/kms", {"name": "payroll"})
+        await near.wait()
+        assert (await far.ok("HEAD", "/data/k")).headers[KEY_ID].endswith("/payroll")
 
 
 @BOTH
