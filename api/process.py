@@ -150,7 +150,7 @@ async def run_api(
         cores = await wait_until_process_is_busy(apps.connections)
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
-            metrics, on_crash = apps.siblings.read, apps.writer.request_replica_scan_after_crash
+            metrics, on_crash = apps.siblings.read, partial(_record_crash_of_extra_process, apps)
             extras = ExtraProcessPool(
                 config, node, credentials, cluster_key, apps.process, counts, workers, metrics, on_crash
             )
@@ -242,6 +242,11 @@ async def _close_unused_ports() -> None:
     close_unused_inherited_sockets()
 
 
+def _record_crash_of_extra_process(apps: ApiComponents) -> None:
+    apps.writer.request_replica_scan_after_crash()
+    apps.audit.record_crash()
+
+
 async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Config, me: NodeIdentity) -> None:
     """Start the services that requests depend on.
 
@@ -252,8 +257,9 @@ async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Con
         await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
     for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
         await nursery.start(service.run)
-    for task in (apps.reader.read_notifier, apps.audit, apps.keys, apps.siblings):
+    for task in (apps.reader.read_notifier, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
+    nursery.start_soon(partial(apps.audit.run, is_extra=apps.nodes.is_extra))
     transfers = apps.reader.downloads.values(), apps.writer.uncommitted, apps.edge_gate.downloads
     nursery.start_soon(report_chunks_in_use, apps.nodes, *transfers)
     recorder = TraceRecorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))

@@ -18,10 +18,12 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
 from cluster.config import FILE_NAME
+from cluster.disk import sync_directory
 from cluster.limits import KIB, MIB
 from cluster.local.setup import is_inside_cluster_folder
 from cluster.work_folder import RUN_NAME, is_work_folder, server_folders
@@ -103,6 +105,28 @@ class AuditFiles:
             }
             if len(self._current) == len(copies):
                 self._retry_at = 0.0
+
+    def change_marks(self, add: Collection[str], remove: Collection[str]) -> set[str]:
+        """Create and remove empty files beside each copy of the log, and return which of them existed before.
+
+        Raises OSError if no drive responds.
+        """
+
+        def change(file: Path) -> set[str]:
+            if self.has_copies:
+                _read_log_copy_state(file)
+            marks = {name: file.with_name(f".{file.stem}.{name}") for name in (*add, *remove)}
+            found = {name for name, mark in marks.items() if mark.exists()}
+            for name in {*add} - found:
+                file.parent.mkdir(mode=0o700, exist_ok=True)
+                marks[name].touch(0o600)
+                sync_directory(file.parent)
+            for name in remove:
+                marks[name].unlink(missing_ok=True)
+            return found
+
+        copies = self._log_copy_paths() or [self._file]
+        return {*chain(*self._access_log_copies_in_parallel(copies, change).values())}
 
     def _log_copy_paths(self) -> list[Path]:
         folders = server_folders(self._base) if self.has_copies else ()

@@ -6,6 +6,9 @@ Lines go to a file, and to a webhook if one is configured. Each destination has 
 neither requests nor the other destination. A failed POST is retried. A line is dropped if the queue is full, the file
 cannot be written, or the webhook rejects the line. The next line written to that destination contains the number of
 dropped lines. No line contains a secret, a signature or a query string.
+
+A process that crashes, or stops with unwritten lines, cannot count them. It leaves a mark in the log's folder, and the
+first line of its successor is flagged as `interrupted`.
 """
 
 import math
@@ -67,6 +70,7 @@ the delay."""
 LOSS_REPORTED_S = 3600.0
 """The minimum time for which the status keeps reporting lost audit lines after the destination has recovered."""
 
+_RUNNING_MARK = "running"
 _BODY_REJECTED_STATUSES = frozenset({400, 413, 422})
 _REMOTE_SITE_OPERATIONS = frozenset({"EdgeCall", "EdgePoll", "StandbyCall"})
 _UNLOGGED = _REMOTE_SITE_OPERATIONS | POLLED_OPERATIONS
@@ -91,6 +95,7 @@ class AuditLine(msgspec.Struct, omit_defaults=True):
 
     If `user` is empty, the request was anonymous, or failed to authenticate with `access_key`. `decided_by` says what
     allowed or denied the request. `dropped` is the number of lines that were lost before this line.
+    `interrupted` means that an unknown number may have been lost.
     """
 
     time: str
@@ -108,6 +113,7 @@ class AuditLine(msgspec.Struct, omit_defaults=True):
     operation: str = ""
     objects: tuple[ObjectEntry, ...] = ()
     dropped: int = 0
+    interrupted: bool = False
 
 
 class AuditLog:
@@ -155,9 +161,32 @@ class AuditLog:
         for destination in self._destinations:
             destination.put_nowait(line, QUEUE_MAX // 2 if is_optional else QUEUE_MAX)
 
-    async def run(self) -> None:
+    def record_crash(self) -> None:
+        """Record that another process that writes this log has crashed."""
+        for destination in self._destinations:
+            destination.is_interrupted = True
+
+    async def run(self, *, is_extra: bool = False) -> None:
         """Write queued lines until cancelled. Lines that are still queued at cancellation are written before this
-        returns."""
+        returns. An extra process of a node runs only while the node's first process does."""
+        running = [_RUNNING_MARK] * (not is_extra)
+        try:
+            if running:
+                found = await self._change_marks(running, [one.name for one in self._destinations])
+                for destination in self._destinations:
+                    destination.is_interrupted |= bool(found & {_RUNNING_MARK, destination.name})
+            await self._write_until_cancelled()
+        finally:
+            with move_on_after_unfrozen_time(1, shield=True):
+                await self._change_marks([one.name for one in self._destinations if one.has_unshown_gap], running)
+
+    async def _change_marks(self, add: list[str], remove: list[str]) -> set[str]:
+        with suppress(OSError):
+            if self._destinations and (add or remove):
+                return await trio.to_thread.run_sync(self._files.change_marks, add, remove, abandon_on_cancel=True)
+        return set()
+
+    async def _write_until_cancelled(self) -> None:
         async with trio.open_nursery() as nursery:
             for destination in self._destinations:
                 nursery.start_soon(destination.run)
@@ -180,7 +209,7 @@ class _AuditDestination:
         self, name: str, write: Callable[[bytes], None], wait: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._wait = wait
-        self._name = name
+        self.name = name
         self._write = write
         self.state = WorkerState(f"audit_{name}")
         self._queue: list[AuditLine] = []
@@ -191,12 +220,17 @@ class _AuditDestination:
         self._pending: list[AuditLine] = []  # lines removed from the queue but not written yet
         self._unconfirmed = 0
         self._lines_max = QUEUE_MAX  # the maximum number of lines in one write
-        self._is_failing = False
+        self._is_failing = self.is_interrupted = False
         self._lost, self._lost_at = 0, -math.inf
 
     @property
     def is_flushed(self) -> bool:
         return not (self._queue or self._pending or self.state.failures)
+
+    @property
+    def has_unshown_gap(self) -> bool:
+        """Whether lines would be missing without a trace if the process ended now."""
+        return any((self._queue, self._pending, self._unconfirmed, self._dropped, self._failed, self.is_interrupted))
 
     def put_nowait(self, line: AuditLine, queue_max: int) -> None:
         objects = self._queued_objects + len(line.objects)
@@ -224,7 +258,7 @@ class _AuditDestination:
             if left := len(self._pending) + len(self._queue) + self._unconfirmed:
                 _log.warning(
                     "audit_log_failed",
-                    destination=self._name,
+                    destination=self.name,
                     reason=f"{plural(left, 'line')} of the audit log may be lost because the process is stopping",
                 )
 
@@ -251,6 +285,8 @@ class _AuditDestination:
         while self._pending:
             batch, self._pending = self._pending[: self._lines_max], self._pending[self._lines_max :]
             counted = [_add_dropped_line_count(batch[0], self._failed), *batch[1:]]
+            if is_interrupted := self.is_interrupted:
+                counted[0] = msgspec.structs.replace(counted[0], interrupted=True)
             lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
             try:
                 await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
@@ -270,6 +306,7 @@ class _AuditDestination:
                 if self._pending:  # pause between batches, because the webhook may reject every line
                     await trio.sleep(BATCH_S)
             else:
+                self.is_interrupted &= not is_interrupted
                 self._record_write_success()
 
     def _record_lost_lines(self, count: int) -> None:
@@ -278,7 +315,7 @@ class _AuditDestination:
     def _record_write_failure(self, effect: str, error: Exception) -> None:
         """Record a failed write for the status. Only the first failure after a success is logged."""
         if not self._is_failing:
-            _log.warning("audit_log_failed", destination=self._name, reason=str(error))
+            _log.warning("audit_log_failed", destination=self.name, reason=str(error))
         self._is_failing = True
         self.state.record_error(f"{effect}: {error}")
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -65,6 +66,43 @@ async def test_reads_are_logged_on_request_and_leave_capacity_for_changes(tmp_pa
     await written(log)
     found = [(line["method"], line.get("dropped")) for line in lines(tmp_path / "api-1.jsonl")]
     assert found == [("HEAD", None), ("GET", None), ("PUT", 2)]
+
+
+async def test_the_first_line_after_a_crash_shows_the_gap(tmp_path):
+    async def write_two_lines(log):
+        for _ in range(2):
+            log.record_request(request(), 200, "")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            await until(lambda: log.is_flushed and log.workers[0].succeeded_at is not None)
+            shutil.copytree(tmp_path / "live", tmp_path / "crashed", dirs_exist_ok=True)
+            nursery.cancel_scope.cancel()
+
+    for name in ("live", "live"):
+        await write_two_lines(AuditLog(AuditConfig(), tmp_path / name, "api-1"))
+    assert not any("interrupted" in line for line in lines(tmp_path / "live/api-1.jsonl"))
+    crashed = (tmp_path / "crashed").rename(tmp_path / "restarted")
+    await written(AuditLog(AuditConfig(), crashed, "api-1"))  # a run without requests keeps the mark
+    for _ in range(2):
+        await write_two_lines(AuditLog(AuditConfig(), crashed, "api-1"))
+    assert [line.get("interrupted") for line in lines(crashed / "api-1.jsonl")[-4:]] == [True, None, None, None]
+
+
+async def test_a_webhook_that_was_down_at_the_stop_learns_of_the_gap(tmp_path):
+    posted = []
+    hook = Webhook(lambda one: posted.append(one.json) or 200)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(hook.run)
+        for hook.is_down in (True, False):
+            log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
+            log.record_request(request(), 200, "")
+            async with trio.open_nursery() as running:
+                running.start_soon(log.run)
+                await until(lambda log=log: posted or log.workers[1].failures)
+                running.cancel_scope.cancel()
+        nursery.cancel_scope.cancel()
+    assert [line.get("interrupted") for line in posted] == [True]
+    assert [line.get("interrupted") for line in lines(tmp_path / "api-1.jsonl")] == [None, None]
 
 
 async def test_refused_and_changing_requests_have_a_line(tmp_path: Path) -> None:
@@ -227,11 +265,13 @@ async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_p
     with receiver() as hook:
         log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1", wait_resumed=resumed.wait)
         log.record_request(request(), 200, "")
-        await written(log)
-        assert (len(lines(tmp_path / "api-1.jsonl")), hook.bodies) == (1, [])
-        resumed.set()
-        await written(log)
-        await until(lambda: hook.bodies)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            await until(lambda: log.workers[0].succeeded_at is not None)
+            assert (len(lines(tmp_path / "api-1.jsonl")), hook.bodies) == (1, [])
+            resumed.set()
+            await until(lambda: hook.bodies)
+            nursery.cancel_scope.cancel()
     assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
 
 
