@@ -14,7 +14,7 @@ from api.host.folders.mount_records import record_mount
 from api.host.spec import HostSpec
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.identity import ACCESS_KEY, Credentials
+from cluster.identity import ACCESS_KEY, Credentials, read_credentials
 from cluster.local.api_processes import record_automatic_api_count
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.endpoints import read_endpoints
@@ -36,6 +36,9 @@ from cluster.ports import (
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
+
+WELL_KNOWN_PASSWORD = "minioadmin"  # noqa: S105 - a server refuses it
+"""MinIO's default root password, which releases up to 0.5 gave to a server that was started without a root key."""
 
 _ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # excludes the four separators of an Authorization header
 
@@ -119,6 +122,21 @@ def validate_root_key(found: Credentials, source: str) -> Credentials:
         return found
     # Use the account id "root": the root user's name may contain characters that are not valid in ACLs and headers.
     return Credentials(found.access_key, secret, "root")
+
+
+def refuse_well_known_root_key(config: Config, named: Credentials | None) -> None:
+    """Check that a server has `WELL_KNOWN_PASSWORD` only if that is the root key that its owner has `named` for this
+    start. Raises Refused (NoKeys) otherwise."""
+    stored = read_credentials(config.path(config.identity.credentials)).secret_key
+    if stored != WELL_KNOWN_PASSWORD or (named is not None and named.secret_key == stored):
+        return
+    step = "Set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD to a key of your own, and start `trilith server` again"
+    if is_reachable_by_other_hosts(config):
+        step = (
+            f"All hosts share that key, so start `trilith server` with MINIO_ROOT_USER and MINIO_ROOT_PASSWORD set to "
+            f"{stored}, and then run `trilith key rotate-root --revoke`"
+        )
+    raise Refused("NoKeys", f"the root password of this server is {stored}, which everybody knows. {step}")
 
 
 def public_endpoint(config: Config, host: str) -> str:

@@ -19,7 +19,12 @@ import trio
 from api.client import known_clusters
 from api.client.terminal import print_message
 from api.host import foreground
-from api.host.first_start import client_connection_instructions, create_cluster_in_locked_folders, read_root_key
+from api.host.first_start import (
+    client_connection_instructions,
+    create_cluster_in_locked_folders,
+    read_root_key,
+    refuse_well_known_root_key,
+)
 from api.host.folders.folder_set import FolderSet
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, Config, load, role_of
@@ -73,6 +78,8 @@ def run_host(
     if spec.apply_file:
         steps = [*steps, partial(apply_declarations_at_start, spec.apply_file)]
     with open_folders(spec) if folders is None else contextlib.nullcontext(folders) as opened:
+        if not spec.is_server and (config := load(opened.base / FILE_NAME)).is_server and config.api:
+            refuse_well_known_root_key(config, read_root_key(spec.root_key_file))
         return _run_nodes_with_restarts(spec, opened, steps, early or StartupListenSocket())
 
 

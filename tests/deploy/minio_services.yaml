@@ -15,6 +15,7 @@ services:
     <<: *minio
     entrypoint: sh
     command: -c 'mkdir -p /data/files && /usr/bin/minio server --address ":9000" /data'
+    environment: {MINIO_ROOT_USER: minioadmin, MINIO_ROOT_PASSWORD: minioadmin}
     volumes: [store:/data]
     healthcheck: {test: [CMD-SHELL, "mc alias set own http://localhost:9000 minioadmin minioadmin && mc ready own"]}
     labels: {key: minioadmin minioadmin}

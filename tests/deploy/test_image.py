@@ -76,7 +76,8 @@ def test_the_console_works_while_another_store_has_the_number_of_its_object_port
     own = engine.start("--publish=127.0.0.1:9001:9001", image, "server", "/data", "--console-address=:9001")
     other.wait_healthy()
     own.wait_healthy()
-    key = dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "minioadmin")
+    root = json.loads(own.run("trilith", "key", "show-root", "--json"))
+    key = {"AWS_ACCESS_KEY_ID": root["access_key"], "AWS_SECRET_ACCESS_KEY": root["secret_key"]}
     call(python, FOLDER / "console" / "mapped_port.py", own.url(9001), environment=key)
 
 

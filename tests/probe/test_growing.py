@@ -169,8 +169,9 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
 @pytest.mark.simulated
 def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
     def set_config(server, line):
-        client = Http(ConnectionSettings("http://127.0.0.1:9000", "minioadmin", "minioadmin"), server)
-        call(client, "PUT", "/minio/admin/v3/set-config-kv", encrypt("minioadmin", line))
+        access_key, secret_key = server.root_key()
+        client = Http(ConnectionSettings("http://127.0.0.1:9000", access_key, secret_key), server)
+        call(client, "PUT", "/minio/admin/v3/set-config-kv", encrypt(secret_key, line))
 
     def is_safe(facts):
         is_rewritten = "previous protection" not in str(facts.get("protection"))

@@ -13,10 +13,12 @@ import click
 
 from api.cli.commands import LISTED_COMMANDS, LazyCommand
 from api.cli.grammar import load_command
-from api.client.endpoint import ConnectionSettings, require_endpoint, validate_keys
-from api.migration.minio.server.settings import WELL_KNOWN_KEY, root_key_from_environment
+from api.client.endpoint import ConnectionSettings, existing_cluster_directory, require_endpoint, validate_keys
+from api.migration.minio.server.settings import root_key_from_environment
 from api.operator.minio.config.variables import MinioVariables
+from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
+from cluster.identity import Credentials, read_credentials
 
 INSECURE_META_KEY = "mc --insecure"
 """The key under which click's `Context.meta` stores the value of --insecure."""
@@ -58,7 +60,7 @@ def _resolve_alias(alias: str) -> ConnectionSettings | None:
     elif file.is_file():
         url, user, password = file.read_text().split("\n")[:3]
     elif alias == "local":
-        key = root_key_from_environment(MinioVariables(os.environ)) or WELL_KNOWN_KEY
+        key = root_key_from_environment(MinioVariables(os.environ)) or _stored_root_key()
         url, user, password = "http://localhost:9000", key.access_key, key.secret_key
     else:
         return None
@@ -70,6 +72,11 @@ def _resolve_alias(alias: str) -> ConnectionSettings | None:
         shown = ssl.get_server_certificate((parts.hostname or "", parts.port or 443), timeout=30)
         return replace(access, certificate=ssl.PEM_cert_to_DER_cert(shown))
     return access
+
+
+def _stored_root_key() -> Credentials:
+    config = load(existing_cluster_directory(None) / FILE_NAME)
+    return read_credentials(config.path(config.identity.credentials))
 
 
 def parse_remote_or_local_path(text: str) -> RemotePath | str:

@@ -23,6 +23,7 @@ from api.cli.options import (
     DurationType,
     SelectedCluster,
     dir_option,
+    json_option,
     load_cluster_config,
     uses_operator_port,
     warn,
@@ -33,7 +34,7 @@ from api.client.progress import escape_for_terminal
 from api.client.value_warnings import permissions_warning
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
-from cluster.identity import random_credentials
+from cluster.identity import random_credentials, read_credentials
 from cluster.input_files import input_file_name, read_secret, read_text
 from cluster.local.key_files import replace_root_secret
 lazy from api.host.sharing import ChangePublisher
@@ -200,6 +201,19 @@ def rm(access_key: str, cluster: SelectedCluster, as_json: bool) -> None:
     )
 
 
+@key.command("show-root")
+@dir_option("the cluster")
+@json_option
+def show_root(directory: str | None, as_json: bool) -> None:
+    """Print the root key. Run this on a host of the cluster."""
+    config = load_cluster_config(directory)
+    root = read_credentials(config.path(config.identity.credentials))
+    if as_json:
+        print_json({"access_key": root.access_key, "secret_key": root.secret_key})
+    else:
+        click.echo(f"access key  {root.access_key}\nsecret key  {root.secret_key}")
+
+
 @key.command("rotate-root")
 @click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
 @click.option(
@@ -220,7 +234,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     sharing = ChangePublisher(config)
     until_s = replace_root_secret(config, secret, lambda: sharing.publish_local_files(ROOT_KEY), revoke=revoke)
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    click.echo(f"the root key has a new secret key, in {config.display_path(config.identity.credentials)}")
+    click.echo("the root key has a new secret key, which `trilith key show-root` prints")
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")
     sharing.report_late_hosts()
 

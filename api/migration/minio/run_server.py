@@ -6,6 +6,7 @@ and metadata. A folder that is added at a later start is taken into use while th
 """
 
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -19,7 +20,12 @@ import trio
 
 from api.client.endpoint import cluster_directory
 from api.client.terminal import print_message
-from api.host.first_start import create_cluster_in_locked_folders, validate_root_key
+from api.host.first_start import (
+    WELL_KNOWN_PASSWORD,
+    create_cluster_in_locked_folders,
+    refuse_well_known_root_key,
+    validate_root_key,
+)
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.layout_report import print_layout
 from api.host.folders.unmounted import refuse_unmounted_drives
@@ -122,7 +128,7 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     switch_to_folder_owner(paths)
     if arguments.plan:
         return _preview_layout(given, paths, choices, for_takeover)
-    create = partial(_create_cluster, spec, key or settings.WELL_KNOWN_KEY, choices)
+    create = partial(_create_cluster, spec, key, choices)
     if for_takeover is not None and arguments.standby and not any(map(os.path.exists, paths)):
         raise Refused("FolderNotEmpty", "the folders contain MinIO's data; give a standby empty folders")
     if for_takeover is not None and not arguments.standby:
@@ -139,8 +145,7 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
         with suppress(OSError):  # a server must also start on a full drive
             _record_start_options(config, folders, choices)
         config = _apply_settings_from_environment(config, variables, values)
-        for line in settings.apply_root_key(config, key) if key else ():
-            print_message(line)
+        _apply_root_key(config, key)
         config = settings.store_certificate_paths(config, certificate)
         working = [one.path for one in folders.used_folders if not one.problem]
         if len(working) == len(paths) >= 3 and not is_reachable_by_other_hosts(config):
@@ -171,6 +176,12 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     if then == "execute":
         _restart_with_environment(environment)
     return None
+
+
+def _apply_root_key(config: Config, key: Credentials | None) -> None:
+    for line in settings.apply_root_key(config, key) if key else ():
+        print_message(line)
+    refuse_well_known_root_key(config, key)
 
 
 def _warn_about_comments(variables: MinioVariables) -> None:
@@ -297,7 +308,7 @@ def _record_start_options(config: Config, folders: FolderSet, given: Choices) ->
 def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None) -> dict[str, str]:
     """Return MinIO's environment variables, with the secrets read from their files. Call this while the process still
     has root's permissions."""
-    root = key or settings.WELL_KNOWN_KEY
+    root = key or Credentials("", "")
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
     return variables.variables_with_plain_secrets(secrets | {"KMS_SECRET_KEY": variables.get_secret("KMS_SECRET_KEY")})
 
@@ -373,12 +384,13 @@ def _restrict_plain_http_to_loopback(config: Config, spec: HostSpec) -> HostSpec
 
 
 def _create_cluster(
-    spec: HostSpec, key: Credentials, choices: Choices, found: FolderSet, plan: Plan | None = None, **fields: Any
+    spec: HostSpec, key: Credentials | None, choices: Choices, found: FolderSet, plan: Plan | None = None, **fields: Any
 ) -> None:
     """Create a new cluster in the folders. The listen addresses are not stored, so `trilith up` would serve the cluster
     only on loopback.
 
-    A takeover passes its `plan`, with which it has checked the space on all folders.
+    Without a `key`, the root key is random. A takeover passes its `plan`, with which it has checked the space on all
+    folders.
     """
     folders = [one.path for one in found.folders]
     if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
@@ -397,6 +409,11 @@ def _create_cluster(
     fields["limits"] = plan.after.limits
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
     create_cluster_in_locked_folders(stored, key, plan, forks=True, **fields)
+    if key is None:
+        print_message(
+            f"the root key is random, and `trilith key show-root --dir {shlex.quote(str(folders[0]))}` prints it. "
+            "To choose your own, set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+        )
 
 
 def _move_members_to_distinct_folders(config: Config, folders: Sequence[Path]) -> Config:
@@ -448,11 +465,8 @@ def _apply_settings_from_environment(config: Config, variables: MinioVariables, 
 
 
 def _print_startup_warnings(config: Config, ignored: Sequence[Path], *, grows: bool) -> None:
-    if read_credentials(config.path(config.identity.credentials)).secret_key == settings.WELL_KNOWN_KEY.secret_key:
-        print_message(
-            "warning: the server uses the default root key, which everybody knows; "
-            "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
-        )
+    if read_credentials(config.path(config.identity.credentials)).secret_key == WELL_KNOWN_PASSWORD:
+        print_message("warning: you have chosen MinIO's default root password, which everybody knows")
     if config.copies == 1 and not config.coded and not grows:
         print_message("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:

@@ -18,10 +18,6 @@ from cluster.local.key_files import accepted_secrets_file, is_retired_secret
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
-WELL_KNOWN_KEY = Credentials("minioadmin", "minioadmin")
-"""The root key of a new cluster if no environment variable sets one. Applications that were written for MinIO rely on
-this default."""
-
 _CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
@@ -61,8 +57,7 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
         secret = current.secret_key
         yield (
             "warning: the given root password is not used, because `trilith key rotate-root` has replaced it. Set "
-            f"MINIO_ROOT_PASSWORD to the secret in {config.display_path(config.identity.credentials)}, "
-            "or to a new password"
+            "MINIO_ROOT_PASSWORD to the secret that `trilith key show-root` prints, or to a new password"
         )
     wanted = Credentials(key.access_key, secret, "" if key.access_key == current.account_id else current.account_id)
     if wanted != current and is_reachable_by_other_hosts(config):

@@ -61,7 +61,7 @@ from api.migration.minio.drives.removal import (
     restore_minio_access_to_drives,
 )
 from api.migration.minio.drives.survey import DriveScanResult, compute_minio_data_fingerprint
-from api.migration.minio.drives.volume import Volume
+from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
 from api.migration.minio.drives.volume_import import VolumeImportResult, import_scanned_drives
 from api.migration.minio.server.steps import store_notification_targets
 from api.migration.minio.takeover.child import run_in_child_process
@@ -187,6 +187,7 @@ class Takeover:
     def _plan_new_cluster(self) -> dict[str, Any]:
         """Print and check the plan, and return the arguments for `create`."""
         require_no_objects_in_other_cluster(self.minio_folders)
+        self._require_root_key()
         for path in self.spec.folders:
             require_write_permission(path)
         moves = bool(is_move_takeover_requested())
@@ -195,6 +196,17 @@ class Takeover:
         )
         state = TakeoverConfig(fingerprint=self._survey.fingerprint, moves=moves)
         return {"plan": planned.plan_layout(), "takeover": state}
+
+    def _require_root_key(self) -> None:
+        """Check that the owner has named a root key, because a random one would lock out MinIO's clients. Raises
+        Refused (NoKeys) otherwise."""
+        if not self._volume.root_password:
+            raise Refused(
+                "NoKeys",
+                "a takeover needs a root key, because Trilith has no default one. Set MINIO_ROOT_USER and "
+                f"MINIO_ROOT_PASSWORD as for MinIO. If MinIO ran without them, keep the user {DEFAULT_ROOT}, and "
+                "choose a password",
+            )
 
     def _print_and_check_plan(self, planned: TakeoverPlan) -> TakeoverPlan:
         """Print a plan, check that it may be carried out, and return it.
@@ -217,6 +229,7 @@ class Takeover:
         return planned
 
     def _copy_or_move_data(self, folders: FolderSet, state: TakeoverConfig) -> None:
+        self._require_root_key()
         drives, asks_move = self._volume.layout.folders, is_move_takeover_requested()
         if (earlier := replay_removal_journals(drives)) is None:
             restore_minio_access_to_drives(drives)

@@ -38,8 +38,8 @@ class MinioVariables:
         if file := given.pop(f"{PREFIX}CONFIG_ENV_FILE", "").strip():
             self.files.append(Path(file))
             has_password = any(map(given.get, (f"{PREFIX}ROOT_PASSWORD", f"{PREFIX}SECRET_KEY")))
-            # MinIO ignores a missing file. Do the same only if that cannot make the server fall back to the default
-            # root key.
+            # MinIO ignores a missing file. Do the same only if that cannot make the server start without the
+            # intended root key.
             if not (_is_missing(Path(file)) and (has_password or file in _IMAGE_DEFAULT_FILES)):
                 assigned, quoted = _parse_env_file(Path(file))
         self.others = {name: value for name, value in assigned.items() if not name.startswith(PREFIX)}

@@ -149,9 +149,29 @@ def test_a_trailing_comment_is_part_of_the_value_as_in_minio_and_causes_a_warnin
     assert root().secret_key == written.strip("'")
 
 
-def test_the_root_key_follows_the_variables_and_never_returns_to_the_default():
-    assert "everybody knows" in run()
-    assert root() == Credentials("minioadmin", "minioadmin")
+def test_a_server_without_root_variables_gets_a_random_key_and_names_the_command_that_prints_it():
+    assert "trilith key show-root --dir" in run()
+    first = root()
+    run("server other")
+    assert read_credentials(Path("other/credentials.json")).secret_key != first.secret_key
+    assert run("key show-root --dir d").split()[2::3] == [first.access_key, first.secret_key]
+    run()
+    assert root() == first
+
+
+def test_a_server_with_the_well_known_password_starts_only_if_the_owner_names_a_key(started):
+    assert "everybody knows" in run(ROOT_USER="minioadmin", ROOT_PASSWORD="minioadmin")
+    started.clear()
+    for line in ("server d", "up d"):
+        assert "Set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in run(line, code=CommandExit.UNAUTHORISED)
+    assert not started
+    run(ROOT_USER="shop", ROOT_PASSWORD="a-new-secret")
+    run()
+    assert root() == Credentials("shop", "a-new-secret", "minioadmin")
+
+
+def test_the_root_key_follows_the_variables_and_stays_without_them():
+    run(ROOT_USER="minioadmin", ROOT_PASSWORD="minioadmin")
     assert "has changed" in run(ACCESS_KEY="minioadmin", SECRET_KEY="older-names")
     assert root() == Credentials("minioadmin", "older-names")
     Path("password").write_text("from-a-file\r\n", "utf-8-sig")

@@ -88,6 +88,11 @@ def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, at
     assert len(errors) == attempts
 
 
+def test_a_takeover_starts_only_with_a_root_key_that_the_owner_has_named(volume):
+    assert "a takeover needs a root key" in volume.start(4, MINIO_ROOT_USER=None, MINIO_ROOT_PASSWORD=None)
+    assert not volume.inner.exists()
+
+
 def test_a_refused_plan_writes_nothing(volume, monkeypatch):
     said = volume.start(1, MINIO_KMS_SECRET_KEY=None, TRILITH_ACCEPT_LOSSES="1")
     assert re.search(r"secret/kms: .*WouldLoseData", said, re.DOTALL)
