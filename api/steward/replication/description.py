@@ -17,8 +17,9 @@ from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
 from api.runtime.http.digests import DIGESTS
 from api.runtime.http.ranges import Span
 from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
-from metaraft.protocol.encryption import DEFAULT_KEY, Encryption
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
+from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.replication import ReplicationRoute
 
 ORIGIN_METADATA_HEADER = f"{METADATA}trilith-origin"

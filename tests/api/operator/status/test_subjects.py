@@ -1,6 +1,7 @@
 """Each subject of the status is broken, and its finding appears in the command, the console's data and the metrics."""
 
 import json
+import shutil
 import socket
 import time
 from contextlib import asynccontextmanager
@@ -193,7 +194,8 @@ async def a_steward_does_not_start(patch):
 async def the_audit_log_cannot_be_written(patch):
     patch.setattr(audit_log, "BATCH_S", 0.0)
     async with watched() as w:
-        w.cluster.config.path("audit").touch()
+        shutil.rmtree(folder := w.cluster.config.path("audit"))
+        folder.touch()
         await w.cluster.put("/objects/a")
         yield w
 
