@@ -159,9 +159,10 @@ def test_only_a_change_by_minio_stops_a_later_start_and_its_files_can_go(filled)
         assert "MinIO" not in status(folder)
 
 
-def test_a_minio_that_still_takes_writes_is_noticed(filled):
+def test_a_minio_that_still_takes_writes_is_noticed(filled, tmp_path):
     volume = filled()
-    with volume.minio() as old:
+    (unrecognized := tmp_path / "store").symlink_to(program("minio"))  # as invisible as one in another container
+    with Service([unrecognized], volume.folders, VARIABLES | ENCODING) as old:
         old.ready()
         with volume.trilith() as new:
             block_until(lambda: "total     " in new.said, logs=lambda: new.said)

@@ -23,19 +23,15 @@ move. The move then stops with an error, and the next start resumes it.
 """
 
 import contextlib
-import fcntl
-import os
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from api.migration.importing.alignment import has_original_id_and_date
 from api.migration.importing.buckets import KeyComparison, SourceRemover
 from api.migration.importing.listing import Version
 from api.migration.minio.drives.kept_files import can_delete, does_replacing_files_free_space
-from api.migration.minio.drives.layout import FORMAT_FILE
 from api.migration.minio.drives.listed import make_listing_entry
 from api.migration.minio.drives.removal import (
     MoveJournal,
@@ -44,7 +40,6 @@ from api.migration.minio.drives.removal import (
     restore_minio_access_to_drives,
 )
 from api.migration.minio.drives.volume import Volume
-from api.migration.minio.server.ranges import expand_ranges
 from api.migration.minio.takeover.failed_copies import free_failed_copies
 from api.migration.minio.takeover.plan import FileSystemSpace, TakeoverPlan
 from cluster.config import Config
@@ -52,8 +47,6 @@ from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.local.takeover import RECORD_NAME, enclosing_minio_folder
-
-STOP_MINIO_ADVICE = "Stop MinIO, and start Trilith again"
 
 _BATCH_BYTES = 16 * GIB
 """The size limit of a batch of objects that are moved from MinIO."""
@@ -216,33 +209,3 @@ def _version_identity(version: Version) -> object:
     """Return the fields that change when a client overwrites a version. The ETag is not used, because it may be missing
     in the `fs` layout."""
     return version.version_id, version.modified, version.size
-
-
-def require_minio_stopped(drives: Sequence[Path]) -> None:
-    """Check that no MinIO is running on the drives, and raise Refused (MinioChanged) if one is detected.
-
-    Processes in other containers are not visible. Replacing `format.json` on the drives stops such a MinIO from
-    serving, and the releases with the `fs` layout hold a file lock that this check detects.
-    """
-    with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # locks may be unsupported
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO_ADVICE}") from None
-    for process in Path("/proc").glob("[0-9]*"):
-        if _is_minio_on_drives(process, drives):
-            raise Refused(
-                "MinioChanged",
-                f"MinIO is still running on these folders, as process {process.name}. {STOP_MINIO_ADVICE}",
-            )
-
-
-def _is_minio_on_drives(process: Path, drives: Sequence[Path]) -> bool:
-    """Return whether a process is a MinIO server whose command line includes one of the drives."""
-    with contextlib.suppress(OSError, Refused):
-        executable, *arguments = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-        if Path(executable).name.startswith(("minio", "silo")) and "server" in arguments:
-            names = (name for word in filter(None, arguments) for name in expand_ranges(word))
-            seen = (process / (f"root{name}" if name.startswith("/") else f"cwd/{name}") for name in names)
-            return any(folder.exists() and any(map(folder.samefile, drives)) for folder in seen)
-    return False

@@ -67,12 +67,7 @@ from api.migration.minio.server.steps import store_notification_targets
 from api.migration.minio.takeover.child import run_in_child_process
 from api.migration.minio.takeover.failed_copies import free_failed_copies
 from api.migration.minio.takeover.findings import MinioDataAndSettings, read_minio_data_and_settings
-from api.migration.minio.takeover.move import (
-    STOP_MINIO_ADVICE,
-    MinioKeyRemover,
-    require_minio_stopped,
-    require_no_hidden_snapshots,
-)
+from api.migration.minio.takeover.move import MinioKeyRemover, require_no_hidden_snapshots
 from api.migration.minio.takeover.plan import (
     TakeoverPlan,
     accepted_loss_count,
@@ -84,6 +79,7 @@ from api.migration.minio.takeover.plan import (
     require_no_objects_in_other_cluster,
 )
 from api.migration.minio.takeover.read_back import verify_copies_are_redundant
+from api.migration.minio.takeover.running_minio import STOP_MINIO_ADVICE, require_minio_stopped, wait_for_previous_pod
 from api.operator.minio.config.stored import write_stored_variables
 from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.sockets import bind
@@ -173,6 +169,7 @@ class Takeover:
 
     @cached_property
     def _findings(self) -> MinioDataAndSettings:
+        wait_for_previous_pod(self.minio_folders)
         print_message(f"reading MinIO's data in {shlex.join(map(str, self.minio_folders))}")
         self._stamps, self._file_metadata_hash = (
             minio_activity_times(self.minio_folders),
@@ -222,9 +219,8 @@ class Takeover:
         )
         if obstacle := planned.find_obstacle():
             raise Refused(obstacle.code, f"{obstacle.message}. MinIO's files are unchanged")
+        require_minio_stopped(self._volume.layout.folders)
         require_losses_accepted(found.losses)
-        if planned.moves:
-            require_minio_stopped(self._volume.layout.folders)
         self._checked_plan = planned
         return planned
 
@@ -283,8 +279,7 @@ class Takeover:
             )
         if not {*minio_activity_times(self.minio_folders)} <= {*self._stamps}:
             raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO_ADVICE}")
-        if state.moves:
-            require_minio_stopped(self._volume.layout.folders)
+        require_minio_stopped(self._volume.layout.folders)
 
     def _copy_data_using_private_ports(self, folders: FolderSet) -> VolumeImportResult:
         private = replace(self.spec, listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)

@@ -1,9 +1,12 @@
 """The decisions of a takeover, without its processes and its copy."""
 
+import fcntl
 import os
 import re
 import shutil
+import time
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -14,7 +17,7 @@ from api.migration.minio.drives import files, prefetch
 from api.migration.minio.drives.objects import MinioObject
 from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
-from api.migration.minio.takeover import move, steps
+from api.migration.minio.takeover import move, running_minio, steps
 from api.migration.minio.takeover.plan import TakeoverPlan
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
@@ -143,6 +146,28 @@ def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
     assert load(volume.inner / FILE_NAME).is_minio_takeover_unfinished
     volume.meanwhile = lambda: None
     volume.start(code)
+
+
+def test_in_kubernetes_the_copy_begins_when_the_old_pod_has_stopped(volume, monkeypatch):
+    slept = []
+
+    def sleep(seconds):
+        slept.append(seconds)
+        if len(slept) in (60, 120):  # the old pod's last requests
+            volume.run_minio(deletes="locked/free" if len(slept) == 120 else "")
+
+    monkeypatch.setattr(running_minio, "time", SimpleNamespace(time=time.time, sleep=sleep))
+    os.utime(volume.drive / ".minio.sys/tmp")
+    assert "waiting until MinIO has not used the volume" in volume.start(KUBERNETES_SERVICE_HOST="127.0.0.1")
+    assert (sum(slept), volume.copies) == (120 + running_minio.QUIET_S, 1)
+    assert "checking" not in volume.start(KUBERNETES_SERVICE_HOST="127.0.0.1")
+
+
+def test_a_copy_is_refused_while_a_visible_minio_runs(volume):
+    with (volume.drive / ".minio.sys/format.json").open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        assert "MinIO is still running" in volume.start(1)
+    assert volume.copies == 0
 
 
 def test_a_slow_drive_is_read_ahead_and_its_changes_are_still_found(volume, monkeypatch):
