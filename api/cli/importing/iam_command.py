@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from api.cli.importing.printing import format_identity_counts
+from api.cli.importing.s3_command import copy_deleted_option
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
 from api.client.endpoint import find_connection_settings
@@ -16,19 +17,28 @@ from api.migration.minio.users.creation import UserImporter
 from api.migration.minio.users.export import IamExport, read_iam_export
 from api.migration.minio.users.in_force import is_ldap_enabled_in_variables
 from api.migration.minio.users.plan import UserPlan
+from api.migration.minio.users.removals import track_removals
 from api.operator.minio.config.variables import MinioVariables
 from cluster.exit_codes import CommandExit
 
 
 @click.command("iam")
 @click.argument("file")
+@copy_deleted_option
 @json_option
 @click.option("--operator-endpoint", help="URL of the operator port, if a proxy serves it at a different URL.")
 @click.option(
     "--endpoint", help="URL of the object port. Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
 )
 @dir_option("a local cluster")
-def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
+def iam(
+    file: str,
+    copies_deleted: bool,
+    as_json: bool,
+    operator_endpoint: str | None,
+    endpoint: str | None,
+    directory: str | None,
+) -> None:
     """Create the users, groups and policies in FILE, an export from `mc admin cluster iam export`.
 
     The command needs the root key. Access keys and secret keys stay the same.
@@ -46,12 +56,11 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
         datetime.now(UTC),
         uses_ldap=is_ldap_enabled_in_variables(MinioVariables(os.environ)),
     )
-    result = UserImporter(
-        plan,
-        find_connection_settings(directory, endpoint),
-        find_operator_port_settings(directory, operator_endpoint or endpoint),
-    )
-    result.run()
+    access = find_connection_settings(directory, endpoint)
+    operator = find_operator_port_settings(directory, operator_endpoint or endpoint)
+    with track_removals(access, copies_deleted=copies_deleted) as removals:
+        result = UserImporter(plan, access, operator, removals)
+        result.run()
     left_out = plan.notes | plan.losses
     if as_json:
         print_json({"created": result.created, "existing": result.existing, "left_out": left_out})

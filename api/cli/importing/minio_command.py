@@ -15,7 +15,7 @@ from api.cli.importing.printing import (
     print_report_and_set_exit_code,
     with_progress_output,
 )
-from api.cli.importing.s3_command import jobs_option
+from api.cli.importing.s3_command import copy_deleted_option, jobs_option
 from api.cli.options import allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_connection_settings
@@ -55,6 +55,7 @@ _FOLDERS_MAX = 4096
 @plan_option
 @click.option("--tags", is_flag=True, help="Also update the tags and locks of objects that were already copied.")
 @allow_public_option
+@copy_deleted_option
 @jobs_option
 @click.option("--operator-endpoint", help="URL of the operator port, if a proxy serves it at a different URL.")
 @cluster_connection_options
@@ -65,6 +66,7 @@ def minio(
     plan: bool,
     tags: bool,
     allow_public: bool,
+    copies_deleted: bool,
     jobs: int,
     operator_endpoint: str | None,
     directory: str | None,
@@ -84,7 +86,7 @@ def minio(
     volume, buckets = Volume(given := _expand_folder_ranges(folders), os.environ), tuple(dict.fromkeys(buckets))
     if unknown := {*buckets}.difference(volume.buckets()):
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
-    options = Options(jobs=jobs, tags=tags, allow_public=allow_public)
+    options = Options(jobs=jobs, tags=tags, allow_public=allow_public, copies_deleted=copies_deleted)
     if plan:
         if is_move_takeover_requested() is None or directory or endpoint or buckets or no_users:
             cluster, reason = _find_cluster_for_plan(directory, endpoint)

@@ -10,6 +10,7 @@ import click
 from api.cli.output import print_json, print_message
 from api.client.endpoint import ConnectionSettings
 from api.client.progress import escape_for_terminal
+from api.migration.importing.confirmations import COPY_DELETED_OPTION
 from api.migration.importing.report import Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, plan_import, run_import
 from api.migration.importing.source import SourceStore
@@ -80,6 +81,7 @@ def print_import_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, o
             continue
         there = f"; {each.equal:,} are already identical" if each.equal else ""
         there += f"; {each.altered:,} are copied with differences" if each.altered else ""
+        there += f"; {each.deleted:,} were deleted in this cluster, and need {COPY_DELETED_OPTION}" * bool(each.deleted)
         there += (
             f"; {plural_with_commas(each.conflicts, 'key has', 'keys have')} a different object in this cluster"
             if each.conflicts
@@ -109,7 +111,7 @@ def _bucket_plan_json(plan: BucketPlan) -> dict[str, object]:
         "error" if plan.error else "differences",
     )
     plan = replace(plan, not_supported=[*map(str, plan.not_supported)])  # msgspec does not encode a Remark
-    return {name: getattr(plan, name) for name in names} | (
+    return {name: getattr(plan, name) for name in (*names, *["deleted"] * bool(plan.deleted))} | (
         {"errors": plan.damaged.first} if plan.damaged.count else {}
     )
 

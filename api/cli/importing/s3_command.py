@@ -11,6 +11,7 @@ from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
 from api.client.ports import is_same_cluster
 from api.client.s3 import S3Client
+from api.migration.importing.confirmations import COPY_DELETED_OPTION
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
 from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
@@ -26,6 +27,12 @@ jobs_option = click.option(
     type=click.IntRange(1, JOBS_MAX),
     default=JOBS_DEFAULT,
     help=f"Number of objects to transfer concurrently (default {JOBS_DEFAULT}).",
+)
+copy_deleted_option = click.option(
+    COPY_DELETED_OPTION,
+    "copies_deleted",
+    is_flag=True,
+    help="Also copy what an earlier import has copied, and what was deleted in this cluster since.",
 )
 
 
@@ -48,6 +55,7 @@ jobs_option = click.option(
     ),
 )
 @allow_public_option
+@copy_deleted_option
 @jobs_option
 @click.option(
     "--keys-file",
@@ -65,6 +73,7 @@ def s3(
     tags: bool,
     opaque_etags: bool,
     allow_public: bool,
+    copies_deleted: bool,
     jobs: int,
     keys_file: str | None,
     directory: str | None,
@@ -83,7 +92,14 @@ def s3(
     with SourceClient(origin, region) as reader, S3Client(access) as writer:
         if origin.endpoint == access.endpoint or is_same_cluster(reader, writer):
             raise Refused("SameStore", f"{url} is this cluster itself")
-    options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags, allow_public=allow_public)
+    options = Options(
+        jobs=jobs,
+        follows=follow,
+        tags=tags,
+        opaque_etags=opaque_etags,
+        allow_public=allow_public,
+        copies_deleted=copies_deleted,
+    )
     if plan or not follow:
         run_import_and_print_result(source, access, buckets, options, plan=plan, as_json=as_json)
         return

@@ -53,7 +53,8 @@ class VersionDifference:
     `stale` lists earlier copies of versions that the source has deleted, or that have another position in the source's
     version order. `foreign` lists the versions that the import did not create. `conflict` means that the missing
     versions would replace or hide a foreign version, so nothing may be stored. `found` lists the copies that are not
-    yet in the import record, as pairs of the copy's and the source's record ids.
+    yet in the import record, as pairs of the copy's and the source's record ids. `deleted` counts the source's
+    versions that are not copied again, because somebody has deleted their copies.
     """
 
     missing: Versions = ()
@@ -61,6 +62,7 @@ class VersionDifference:
     foreign: Versions = ()
     found: tuple[tuple[str, str], ...] = ()
     conflict: bool = False
+    deleted: int = 0
 
 
 def compare_versions(

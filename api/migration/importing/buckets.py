@@ -17,7 +17,6 @@ from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.importing.alignment import (
     VersionDifference,
-    compare_versions,
     copy_record_id,
     has_original_id_and_date,
     lost_features_record_id,
@@ -28,6 +27,7 @@ from api.migration.importing.attempts import FATAL_CODES
 from api.migration.importing.batches import SmallObjectBatcher
 from api.migration.importing.behaviour import drops_leading_slashes
 from api.migration.importing.changes import ChangedKeys
+from api.migration.importing.confirmations import DELETED_REASON, compare_without_deleted, confirmation_id, tags_digest
 from api.migration.importing.exposure import ExposureCheck
 from api.migration.importing.inventory import AddedVersion, Inventory
 from api.migration.importing.key_copy import KeyCopier
@@ -58,6 +58,9 @@ _EXPOSURE_REASON = (
 _CREATION_DATE = "creation date"
 """The name under which the import record stores the date on which a bucket was created at the source."""
 
+BUCKET_ITEM = "bucket"
+"""The name under which the import record confirms that this cluster has a bucket."""
+
 _SMALL_BYTES_MAX = 128 * 1024
 _INDIVIDUAL_KEYS_LIMIT_MIN = 1000
 """The number of changed keys up to which an import pass compares them individually. In a large bucket, the limit is a
@@ -65,13 +68,19 @@ tenth of the bucket. Above the limit, a full listing is faster."""
 
 
 class KeyComparison(NamedTuple):
-    """One key with its versions in both stores, and the result of comparing them."""
+    """One key with its versions in both stores, and the result of comparing them.
+
+    `listed` has all versions at the source, and `source` lacks those whose copies somebody has deleted. `recorded` has
+    the key's entries in the import record.
+    """
 
     key: str
     source: Versions
     target: Versions
     difference: VersionDifference
     counted: ObjectCounts
+    listed: Versions
+    recorded: Mapping[str, str]
 
 
 class SourceRemover(ABC):
@@ -97,20 +106,31 @@ def compare_listings(
     target: Iterator[tuple[str, Versions]],
     record: ImportRecord,
     source_keys: Iterable[tuple[str, Versions]] | None = None,
+    *,
+    copies_deleted: bool = False,
 ) -> Iterator[KeyComparison]:
     """Yield a comparison for each key in the source's inventory or in this cluster's listing `target`, in key order. If
     `source_keys` is given, it is used instead of the inventory's keys."""
     copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.get_copies, inventory.bucket)
-    for key, there, here in merge_listings(iter(inventory if source_keys is None else source_keys), target):
-        known = copies(key) if here else {}
-        difference = compare_versions(there, here, known, versioned=inventory.versioned)
+    for key, listed, here in merge_listings(iter(inventory if source_keys is None else source_keys), target):
+        known = copies(key)
+        there, difference = compare_without_deleted(
+            listed, here, known, versioned=inventory.versioned, copies_deleted=copies_deleted
+        )
         yield KeyComparison(
             key,
             there,
             here,
             difference,
             _count_key_versions(there, here, difference, known, versioned=inventory.versioned),
+            listed,
+            known,
         )
+
+
+def is_deleted_bucket(target: S3Client, record: ImportRecord, name: str) -> bool:
+    """Return whether somebody has deleted a bucket in this cluster after an import had copied it."""
+    return record.is_confirmed(BUCKET_ITEM, name) and get_versioning(target, name) is None
 
 
 def is_fatal_for_import(error: TrilithError) -> bool:
@@ -159,6 +179,9 @@ class Import:
     A key is not copied if this cluster would open it to more anonymous requests than the source does, unless
     `allow_public` is set.
 
+    A bucket or a version that somebody has deleted in this cluster is reported, and is copied again only with
+    `copies_deleted`.
+
     `opaque_etags` and `skips_damaged` are passed to `KeyCopier`. A pass that compares only the changed keys
     requires a `tally`.
     """
@@ -175,6 +198,7 @@ class Import:
     opaque_etags: bool = False
     allow_public: bool = False
     skips_damaged: bool = False
+    copies_deleted: bool = False
     mover: SourceRemover | None = None
 
     def __post_init__(self) -> None:
@@ -199,6 +223,9 @@ class Import:
         self.report.begin_pass()
         for name in names:
             try:
+                if not self.copies_deleted and is_deleted_bucket(self.target, self.record, name):
+                    self.report.add_conflict(name, DELETED_REASON)
+                    continue
                 only = self._keys_to_compare(name, known.get(name), None if changed is None else changed.get(name, {}))
                 with Inventory(self.source, name, only) as inventory:
                     try:
@@ -249,6 +276,7 @@ class Import:
             self.target.call("PUT", s3_path(name)).body()
         if inventory.only is None:
             self._forget_copies_of_replaced_bucket(inventory)
+        self.record.confirm_item(BUCKET_ITEM, name)
         self.report.failed.extend(inventory.damaged)
         kept = self._settings.choose_versioning(name, state, current or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
@@ -280,6 +308,7 @@ class Import:
                 mark_unresolved=partial(self._mark_key_failed_or_conflicting, name),
                 removes_originals=self.mover is not None,
                 skips_damaged=self.skips_damaged,
+                copies_deleted=self.copies_deleted,
             )
 
         def before_change(difference: VersionDifference) -> None:
@@ -366,13 +395,16 @@ class Import:
         for each in self._yield_keys_and_remove_copied_batches(
             inventory, self._compare_source_with_cluster(inventory, tags=True), batches
         ):
-            key, there, here, difference, _ = each
+            key, there, here, difference = each.key, each.source, each.target, each.difference
             if checks_permissions and (sample := next((one for one in there if not one.marker), None)) is not None:
                 findings.notes.extend(describe_unreadable_metadata(self.source, name, sample, has_lock=has_lock))
                 checks_permissions = False
             count.add(each.counted)
             if difference.found:
                 self.record.add(name, key, difference.found)
+            if difference.deleted:
+                report.add_conflict(f"{name}/{key}", DELETED_REASON)
+                self._mark_key_failed_or_conflicting(name, key)
             report.equal += each.counted.present
             report.equal_bytes += sum(version.size for version in there[: each.counted.present])
             self._submit_tag_and_lock_checks(inventory, each, copier, has_lock=has_lock)
@@ -478,9 +510,10 @@ class Import:
                 lambda stores, key: list_key_versions(stores.target, name, key, listing), inventory.only
             )
             here = ((key, versions) for key, versions in listed if versions)
-        for each in compare_listings(inventory, here, self.record):
+        for each in compare_listings(inventory, here, self.record, copies_deleted=self.copies_deleted):
             if self.tally is not None:
-                self.tally.put(name, each.key, each.counted, each.source)
+                self.tally.put(name, each.key, each.counted, each.listed)
+            self.record.confirm_copies(name, _new_confirmations(each))
             yield each
 
     def _mark_key_failed_or_conflicting(self, name: str, key: str) -> None:
@@ -495,13 +528,16 @@ class Import:
         count, report = ObjectCounts(), self.report
         if self.tally is not None:
             self.tally.pop_version_counts(inventory.bucket, inventory.only)
-        for each in self._compare_source_with_cluster(inventory):
+        for each in self._compare_source_with_cluster(inventory, tags=self.record.keeps_confirmations):
             count.add(each.counted)
-            if each.difference.missing:
+            if each.difference.missing or each.difference.deleted:
                 self._mark_key_failed_or_conflicting(inventory.bucket, each.key)
                 name = f"{inventory.bucket}/{each.key}"
                 if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
-                    report.add_failed_item(name, "the object is still missing in this cluster after the import")
+                    if each.difference.missing:
+                        report.add_failed_item(name, "the object is still missing in this cluster after the import")
+                    else:
+                        report.add_conflict(name, DELETED_REASON)
         return count
 
     def _find_non_imported_key(self, inventory: Inventory) -> str | None:
@@ -518,6 +554,15 @@ class Import:
         return None
 
 
+def _new_confirmations(key: KeyComparison) -> Iterator[tuple[str, str, str]]:
+    """Yield a confirmation for each listed copy that the import record lacks, or whose tags it does not know."""
+    for version, copy in pair_versions_with_copies(key.source, key.target, key.difference) if key.target else ():
+        original, digest = source_record_id(version), tags_digest(copy.tags)
+        confirmed = key.recorded.get(confirmation_id(original))
+        if confirmed is None or (digest not in ("", confirmed) and (not confirmed or version.tags == copy.tags)):
+            yield key.key, original, digest
+
+
 def _count_key_versions(
     source: Versions, target: Versions, difference: VersionDifference, copies: Mapping[str, str], *, versioned: bool
 ) -> ObjectCounts:
@@ -525,7 +570,7 @@ def _count_key_versions(
     counted."""
     missing, others = difference.missing, (*difference.stale, *difference.foreign)
     surplus = len(others) if versioned else int(bool(others) and not missing and target[-1] in others)
-    count = ObjectCounts(len(source), len(source) - len(missing), surplus)
+    count = ObjectCounts(len(source) + difference.deleted, len(source) - len(missing), surplus)
     for version, copy in pair_versions_with_copies(source, target, difference) if target else ():
         lost = copies.get(lost_features_record_id(copy_record_id(copy.version_id, copy.etag)), "").splitlines()
         if not has_original_id_and_date(version, copy):

@@ -8,12 +8,12 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
+from functools import partial
 
 from api.client.s3 import s3_path
 from api.client.s3_writes import put_object_subresource, strengthen_object_lock, tagging_document
 from api.migration.importing.alignment import (
     VersionDifference,
-    compare_versions,
     copy_record_id,
     has_original_id_and_date,
     lost_features_record_id,
@@ -22,9 +22,17 @@ from api.migration.importing.alignment import (
 )
 from api.migration.importing.attempts import retry_key_operation
 from api.migration.importing.batches import read_version_as_batched_put, send_batch
+from api.migration.importing.confirmations import compare_without_deleted, has_own_tags, tags_digest
 from api.migration.importing.direct import DirectClient
 from api.migration.importing.inventory import UNLISTED_VERSION_ID, Inventory
-from api.migration.importing.listing import NULL, Version, Versions, list_cluster_versions, list_key_versions
+from api.migration.importing.listing import (
+    NULL,
+    Version,
+    Versions,
+    encode_tags,
+    list_cluster_versions,
+    list_key_versions,
+)
 from api.migration.importing.metadata import fetch_active_lock, fetch_tags_if_different
 from api.migration.importing.record import ImportRecord
 from api.migration.importing.report import Report, add_kms_advice
@@ -50,6 +58,7 @@ class KeyCopier:
     * `mark_unresolved` is called with each key that is reported as failed or conflicting.
     * `removes_originals` means that the source may lack the content of versions that are already copied.
     * With `skips_damaged`, a damaged version does not prevent the copy of the key's later versions.
+    * With `copies_deleted`, a version is copied again after somebody has deleted its copy.
 
     The other flags are passed to `Transfer`.
     """
@@ -69,26 +78,34 @@ class KeyCopier:
     mark_unresolved: Callable[[str], None]
     removes_originals: bool = False
     skips_damaged: bool = False
+    copies_deleted: bool = False
 
     def copy(self, key: str, source: Versions, target: Versions, stores: WorkerClients) -> None:
         """Copy a key, given its listed versions in both stores. Raises only errors that would affect other keys too."""
         bucket = self.inventory.bucket
         is_unlisted = any(version.version_id == UNLISTED_VERSION_ID for version in source)
 
+        compare = partial(
+            compare_without_deleted, versioned=self.inventory.versioned, copies_deleted=self.copies_deleted
+        )
+
         def attempt(is_repeated: bool) -> None:
             here = list_key_versions(stores.target, bucket, key, list_cluster_versions) if is_repeated else target
-            copies = self.record.get_copies(bucket, key) if here else {}
-            difference = compare_versions(source, here, copies, versioned=self.inventory.versioned)
+            recorded = self.record.get_copies(bucket, key)
+            copies = recorded if here else {}
+            _, difference = compare(source, here, recorded)
             there = source
             if is_repeated or is_unlisted or difference.stale or difference.conflict:
                 there = self.inventory.refresh_key(stores.source, key, source, set(copies.values()))
-                difference = compare_versions(there, here, copies, versioned=self.inventory.versioned)
+                _, difference = compare(there, here, recorded)
                 self.record.add(bucket, key, difference.found)
                 copies.update(difference.found)
             if difference.conflict:
                 reason = "this cluster already has a different object with this key, which was not imported"
                 self._add_conflict(key, reason)
                 return
+            for copy in difference.stale:
+                self.record.remove_confirmation(bucket, key, copies[copy_record_id(copy.version_id, copy.etag)])
             stale = self._store_missing_versions(difference, here, copies, stores)
             self._delete_or_count_outdated_copies(
                 key, replace(difference, stale=stale), {each.version_id for each in there}, copies, stores
@@ -125,6 +142,7 @@ class KeyCopier:
         # Add the copies to the import record before writing them, so that they are recognized as copies after a crash.
         self.record.add_copies(bucket, [(key, *pair) for key, pair in record_ids.items()])
         stored = send_batch(stores.target, bucket, [*puts.values()])
+        self.record.confirm_copies(bucket, [(key, record_ids[key][1], "") for key in stored])
         for version in versions:
             if (headers := stored.get(key := version.key)) is None:
                 self.copy(key, (version,), (), stores)
@@ -141,11 +159,14 @@ class KeyCopier:
     ) -> None:
         """Compare the `tags` or the `lock` of a copy with its original, and update or report any difference.
 
-        A retention is never shortened, and a legal hold is never lifted. Raises only errors that would affect other
-        keys too.
+        A retention is never shortened, a legal hold is never lifted, and tags that were changed in this cluster are
+        never replaced. Raises only errors that would affect other keys too.
         """
         bucket, versioned, target = self.inventory.bucket, self.inventory.versioned, stores.target
         path, which = s3_path(bucket, copy.key), {"versionId": copy.version_id}
+
+        def confirm_tags(encoded: str | None) -> None:
+            self.record.confirm_copies(bucket, [(copy.key, source_record_id(source), tags_digest(encoded))])
 
         def update_and_describe_difference() -> str:
             other = (
@@ -153,6 +174,9 @@ class KeyCopier:
                 if tags
                 else None
             )
+            keeps_tags = has_own_tags(source, copy, self.record.get_copies(bucket, copy.key)) if tags else False
+            if keeps_tags and other is None:
+                confirm_tags(copy.tags)
             wanted = current = Lock(None, None)
             if lock:
                 wanted, current = (
@@ -163,10 +187,15 @@ class KeyCopier:
                 return ""
             if not self.updates:
                 return "different tags or a different object lock at the source; pass --tags to copy them"
+            if keeps_tags and other is not None:
+                strengthen_object_lock(target, path, which, current, wanted, self._suppress_event_header)
+                return "tags that were changed in this cluster, so they are not overwritten"
             if other is not None:
+                confirm_tags(None)  # after an interruption, the copy may have either set of tags
                 put_object_subresource(
                     target, path, which | {"tagging": ""}, tagging_document(other), self._suppress_event_header
                 )
+                confirm_tags(encode_tags(other))
             if (
                 strengthen_object_lock(target, path, which, current, wanted, self._suppress_event_header)
                 or other is not None
@@ -263,6 +292,7 @@ class KeyCopier:
                 )
             if copied.record_id != recorded:
                 self.record.add(bucket, version.key, [(copied.record_id, source)])
+            self.record.confirm_copies(bucket, [(version.key, source, "")])
             self.report.count_copied_object(version.size, read_twice=copied.read_twice)
         if damage:
             raise damage

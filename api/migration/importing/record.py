@@ -2,8 +2,8 @@
 
 Each pair of endpoints has one SQLite file, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing the file or its last rows is
 safe, because the listings of both stores still show what is missing. With the record, an import can also distinguish
-its own copies from versions and settings that others stored, and resume an unfinished upload. The file uses WAL mode,
-so a commit does not wait for the disk.
+its own copies from versions and settings that others stored, leave out what they have deleted, and resume an
+unfinished upload. The file uses WAL mode, so a commit does not wait for the disk.
 """
 
 import hashlib
@@ -14,12 +14,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from api.client.resume_state import state_folder
+from api.migration.importing.confirmations import CONFIRMATION_PREFIX, confirmation_id
 from api.migration.importing.scratch import LockedDatabase
 from cluster.disk import lock_file
 from cluster.errors import Refused
 
 SCAN_ROWS = 1000
 """The number of rows that `ImportRecord.scan` reads at a time. It matches the number of keys in a page of a listing."""
+
+_CONFIRMED_ITEM = "stored "
+"""The beginning of the names under which the table `settings` confirms a bucket, a user or a similar item."""
 
 _TABLES = """
     PRAGMA locking_mode = EXCLUSIVE; -- saves four system calls in each commit
@@ -51,9 +55,11 @@ class ImportRecord(LockedDatabase):
         """Open and lock the record for a pair of endpoints.
 
         If `directory` is given, the record is stored in that folder of the target, and remains valid if the target's
-        endpoint changes. Raises Refused (ImportRunning) if another process holds the lock, and Refused (CannotRecord)
-        if the file cannot be used.
+        endpoint changes. Such a record keeps no confirmations, because a takeover ends before clients can delete
+        anything. Raises Refused (ImportRunning) if another process holds the lock, and Refused (CannotRecord) if the
+        file cannot be used.
         """
+        self.keeps_confirmations = directory is None
         path = import_record_path(source, target) if directory is None else directory / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
@@ -130,6 +136,33 @@ class ImportRecord(LockedDatabase):
         source, so its entry is kept."""
         statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
         self.execute(statement, bucket, key, copy, source)
+
+    def confirm_copies(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
+        """Record that copies exist in this cluster. Each entry consists of the object key, the source's record id, and
+        the `tags_digest` of the copy."""
+        if self.keeps_confirmations and (rows := [(key, confirmation_id(one), tags) for key, one, tags in copies]):
+            self.add_copies(bucket, rows)
+
+    def remove_confirmation(self, bucket: str, key: str, source: str) -> None:
+        """Forget that a version has a copy, before the import deletes or replaces that copy."""
+        statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ?"
+        self.execute(statement, bucket, key, confirmation_id(source))
+
+    def confirm_item(self, item: str, bucket: str = "") -> None:
+        """Record that this cluster has an item of the source, such as `user ann`."""
+        if self.keeps_confirmations and not self.is_confirmed(item, bucket):
+            self.set_setting(bucket, _CONFIRMED_ITEM + item, CopiedSetting("", ""))
+
+    def is_confirmed(self, item: str, bucket: str = "") -> bool:
+        """Return whether this cluster once had an item of the source."""
+        return self.get_setting(bucket, _CONFIRMED_ITEM + item) is not None
+
+    def forget_confirmations_of_other_clusters(self, cluster_id: str) -> None:
+        """Remove all confirmations if they are from another cluster that has used the same endpoint."""
+        if not self.is_confirmed(item := f"cluster {cluster_id}"):
+            self.execute("DELETE FROM copied WHERE copy GLOB ?", f"{CONFIRMATION_PREFIX}*")
+            self.execute("DELETE FROM settings WHERE name GLOB ?", f"{_CONFIRMED_ITEM}*")
+            self.confirm_item(item)
 
     def forget_bucket(self, bucket: str) -> None:
         """Remove the recorded copies and settings of a bucket that has been deleted in either store."""

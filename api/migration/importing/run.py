@@ -17,7 +17,15 @@ from api.client.paths import bucket_path
 from api.client.ports import fetch_ports_document
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_original_headers_unsupported
-from api.migration.importing.buckets import NEW_IDS_NOTICE, Import, SourceRemover, compare_listings, is_fatal_for_import
+from api.migration.importing.buckets import (
+    NEW_IDS_NOTICE,
+    Import,
+    SourceRemover,
+    compare_listings,
+    is_deleted_bucket,
+    is_fatal_for_import,
+)
+from api.migration.importing.confirmations import DELETED_REASON
 from api.migration.importing.inventory import Inventory
 from api.migration.importing.listing import list_buckets, list_keys_with_versions
 from api.migration.importing.record import ImportRecord
@@ -52,7 +60,7 @@ class Options:
     * `jobs` is the number of objects that are copied concurrently.
     * `small_jobs` is the corresponding number for small objects, whose concurrent writes share metadata syncs.
     * `follows` deletes what the source deletes, and allows passes that compare only the changed keys.
-    * `tags`, `opaque_etags`, `allow_public` and `skips_damaged` are described in `Import`.
+    * `tags`, `opaque_etags`, `allow_public`, `skips_damaged` and `copies_deleted` are described in `Import`.
     * `record` is a folder for the import record, instead of the user's state folder.
     * `progress` is called with a progress line every `progress_s` seconds.
     """
@@ -67,6 +75,7 @@ class Options:
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
     skips_damaged: bool = False
+    copies_deleted: bool = False
     mover: SourceRemover | None = None
 
 
@@ -95,12 +104,14 @@ class BucketSizes:
 @dataclass(slots=True)
 class BucketPlan(BucketSizes):
     """What an import of one bucket would do. `objects` and `bytes` count what is still to be copied. `altered` counts
-    the existing copies that lack a feature of their originals."""
+    the existing copies that lack a feature of their originals, and `deleted` those that were deleted in this
+    cluster."""
 
     equal: int = 0
     altered: int = 0
     equal_bytes: int = 0
     conflicts: int = 0
+    deleted: int = 0
     not_supported: list[str] = field(default_factory=list)
     differences: list[str] = field(default_factory=list)
     damaged: ReportedItems = field(default_factory=ReportedItems)
@@ -142,7 +153,12 @@ def plan_import(
         if access is None:
             return Plan([_plan_bucket(reader, name, None) for name in names])
         with S3Client(access) as writer, ImportRecord(source.name, access.endpoint, options.record) as record:
-            planned, capacity = [_plan_bucket(reader, name, (writer, record)) for name in names], read_capacity(access)
+            if record.keeps_confirmations and (ports := fetch_ports_document(access)) is not None:
+                record.forget_confirmations_of_other_clusters(ports.cluster_id)
+            planned = [
+                _plan_bucket(reader, name, (writer, record), copies_deleted=options.copies_deleted) for name in names
+            ]
+            capacity = read_capacity(access)
             for plan in (each for each in planned if each.objects and not each.error):
                 if capacity is None or capacity.free_bytes is None:
                     plan.differences.append(_UNKNOWN_CAPACITY_NOTICE)
@@ -186,6 +202,7 @@ def open_import(
         record = stack.enter_context(ImportRecord(source.name, access.endpoint, options.record))
         if options.record is None and (ports := fetch_ports_document(access)) is not None:
             record.record_cluster_id(ports.cluster_id)  # lets a rollback delete what this cluster has imported
+            record.forget_confirmations_of_other_clusters(ports.cluster_id)
         names = _resolve_bucket_names(reader, buckets)
         workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
         stack.callback(workers.close)
@@ -205,6 +222,7 @@ def open_import(
             opaque_etags=options.opaque_etags,
             allow_public=options.allow_public,
             skips_damaged=options.skips_damaged,
+            copies_deleted=options.copies_deleted,
             mover=options.mover,
         )
 
@@ -239,9 +257,13 @@ def _reason_ids_are_not_kept(target: S3Client, name: str) -> str:
     return "" if get_versioning(target, name) is None else why_original_headers_unsupported(target, name)
 
 
-def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, ImportRecord] | None) -> BucketPlan:
+def _plan_bucket(
+    source: S3Client, name: str, cluster: tuple[S3Client, ImportRecord] | None, *, copies_deleted: bool = False
+) -> BucketPlan:
     plan = BucketPlan(name)
     try:
+        if cluster is not None and not copies_deleted and is_deleted_bucket(*cluster, name):
+            return BucketPlan(name, error=DELETED_REASON)
         with Inventory(source, name) as inventory:
             plan.damaged, plan.not_supported = inventory.damaged, [*inventory.notes]
             if cluster is None or get_versioning(cluster[0], name) is None:
@@ -249,11 +271,12 @@ def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, ImportRec
                     for version in there:
                         plan.add(version.size)
             else:
-                for _, there, _, difference, count in compare_listings(
-                    inventory, list_keys_with_versions(cluster[0], name), cluster[1]
+                for _, there, _, difference, count, _, _ in compare_listings(
+                    inventory, list_keys_with_versions(cluster[0], name), cluster[1], copies_deleted=copies_deleted
                 ):
                     equal = there[: len(there) - len(difference.missing)]
                     plan.conflicts += difference.conflict
+                    plan.deleted += difference.deleted
                     for version in difference.missing:
                         plan.add(version.size)
                     plan.equal += count.present - count.altered

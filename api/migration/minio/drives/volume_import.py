@@ -2,7 +2,9 @@
 because objects and bucket policies refer to them."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import NamedTuple
+from urllib.parse import quote
 
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
@@ -13,6 +15,7 @@ from api.migration.minio.drives.survey import DriveScanResult
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.users.creation import UserImporter
+from api.migration.minio.users.removals import Removals, track_removals
 from cluster.errors import Refused, suppress_refused
 from cluster.text import plural_with_commas
 
@@ -53,13 +56,16 @@ def import_scanned_drives(
     Raises errors that are not specific to one object or user: the cluster is unavailable or full, or MinIO's files may
     not be read.
     """
-    notes, losses, created = _create_kms_key_like_minio(volume, operator), dict(found.losses.first), {}
-    if root is not None:
-        users = plan_users(volume, root)
-        creation = UserImporter(users, access, operator)
-        creation.run()
-        notes += [Remark(f"{what}: {reason}") for what, reason in users.notes.items()]
-        losses, created = users.losses | losses, creation.created
+    is_takeover = options.record is not None  # nobody can remove a user before the takeover ends
+    tracked = nullcontext(Removals()) if is_takeover else track_removals(access, copies_deleted=options.copies_deleted)
+    with tracked as removals:
+        notes, losses, created = _create_kms_key_like_minio(volume, operator, removals), dict(found.losses.first), {}
+        if root is not None:
+            users = plan_users(volume, root)
+            creation = UserImporter(users, access, operator, removals)
+            creation.run()
+            notes += [Remark(f"{what}: {reason}") for what, reason in users.notes.items()]
+            losses, created = users.losses | losses, creation.created
     before_objects(ReportedItems(len(losses) + found.losses.count - len(found.losses.first), losses))
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
     source = make_volume_source(volume, found.listings, before_read)
@@ -78,14 +84,19 @@ def import_scanned_drives(
     return VolumeImportResult(lost, [*report.not_copied, *report.differences], report.read_twice, created)
 
 
-def _create_kms_key_like_minio(volume: Volume, operator: ConnectionSettings) -> list[str]:
+def _create_kms_key_like_minio(volume: Volume, operator: ConnectionSettings, removals: Removals) -> list[str]:
     """Create an encryption key with the name of MinIO's master key. Every user may use it, as in MinIO. Return a report
     line if the cluster refuses."""
     if not (name := volume.master_key.name):
         return []
+    item = f"encryption key {name}"
     try:
         with Client(operator) as client, suppress_refused("NamedKeyExists"):
-            client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
+            with suppress_refused("NoSuchNamedKey"):
+                client.call("GET", f"/kms/{quote(name, safe='')}").body()
+                removals.confirm(item)
+                return []
+            removals.create(item, lambda: client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body())
     except Refused as error:
         return [f"the SSE-KMS key {name} was not created: {error.message}"]
     return []

@@ -3,7 +3,7 @@
 The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
 just as all buckets in MinIO belong to one account. Each step can be repeated, and access keys are created last. A name
 that this cluster already uses for a different user, group or policy is skipped, because its permissions would go to the
-wrong users.
+wrong users. What somebody has removed in this cluster is not created again (`Removals`).
 """
 
 import json
@@ -22,6 +22,7 @@ from api.core.access.policies.document import parse
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN, ROOT_KEYS_PATH
 from api.migration.minio.users.external import ExternalIdentityPlaceholder
 from api.migration.minio.users.plan import PlannedKey, UserPlan
+from api.migration.minio.users.removals import Removals
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 
@@ -37,7 +38,10 @@ class UserImporter:
     """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are recorded in the plan
     as not imported (`losses`)."""
 
-    def __init__(self, plan: UserPlan, access: ConnectionSettings, operator: ConnectionSettings) -> None:
+    def __init__(
+        self, plan: UserPlan, access: ConnectionSettings, operator: ConnectionSettings, removals: Removals
+    ) -> None:
+        self._removals = removals
         self._plan, self._export, self._access = plan, plan.export, access
         self._client, self._operator = S3Client(access, service="iam"), Client(operator)
         self._arns = {name: _BUILT_IN_ARN_PREFIX + name for name in plan.built_in}
@@ -68,6 +72,7 @@ class UserImporter:
             self._create_external_identities()
             for name, key in plan.keys.items():
                 self._try_create_iam_item(f"key {name}", partial(self._create_access_key, name, key))
+        plan.losses |= self._removals.removed_links
 
     def _try_create_iam_item(self, what: str, create: Callable[[], object]) -> bool:
         with self._plan.record_refusal_as_loss(what):
@@ -77,17 +82,26 @@ class UserImporter:
     def _call_iam_action(self, action: str, **parameters: str) -> xml.Node:
         return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
 
+    def _create_entity(self, kind: str, name: str, **parameters: str) -> None:
+        """Create a `User`, `Group` or `Policy`. Raises Refused (DeletedHere) if somebody has removed it."""
+        create = partial(self._call_iam_action, f"Create{kind}", **{f"{kind}Name": name}, **parameters)
+        self._removals.create(f"{kind.lower()} {name}", create)
+        self.created["policies" if kind == "Policy" else f"{kind.lower()}s"] += 1
+
+    def _record_existing(self, item: str, shown: str = "") -> None:
+        self._removals.confirm(item)
+        self.existing.append(shown or item)
+
     def _create_policy(self, name: str, text: str, account: str) -> None:
         arn = f"arn:aws:iam::{account}:policy/{name}"
         if (found := self._find_iam_entity("Policy", name, PolicyArn=arn)) is None:
-            self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=text)
-            self.created["policies"] += 1
+            self._create_entity("Policy", name, PolicyDocument=text)
         else:
             if (stored := self._fetch_policy_document(found)) == _DENY_ALL_PLACEHOLDER:
                 self._call_iam_action("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
             elif _normalize_policy(stored) != _normalize_policy(text):
                 raise Refused("NameTaken", "this cluster already has a different policy with this name")
-            self.existing.append(f"policy {name}")
+            self._record_existing(f"policy {name}")
         self._arns[name] = arn
 
     def _create_deny_all_placeholder(self, name: str, account: str) -> None:
@@ -128,25 +142,25 @@ class UserImporter:
         """Create a user, unless an earlier import has already created it. Return whether the user has the IAM path
         `path`."""
         if (found := self._find_iam_entity("User", name, UserName=name)) is None:
-            self._call_iam_action("CreateUser", UserName=name, Path=path)
-            self.created["users"] += 1
+            self._create_entity("User", name, Path=path)
             return True
         keys, has_path = self._list_access_keys(name), found.value("Path") == path
         is_imported = name in keys or keys & self._export.keys.keys()
         expected = ["ClusterAdministrator"] if path == ROOT_KEYS_PATH else self._export.user_policies.get(name, ())
         if not is_imported and (keys or not has_path or self._has_other_policies("User", name, expected)):
             raise Refused("NameTaken", "this cluster already has a different user with this name")
-        self.existing.append(f"user {name}")
+        self._record_existing(f"user {name}")
         return has_path
 
     def _has_other_policies(self, kind: str, name: str, expected: Sequence[str]) -> bool:
         which = {f"{kind}Name": name}
-        attached = xml.required_child(
-            self._call_iam_action(f"ListAttached{kind}Policies", MaxItems="1000", **which), "AttachedPolicies"
-        ).children
         inline = xml.required_child(self._call_iam_action(f"List{kind}Policies", **which), "PolicyNames").children
-        names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
+        names = self._list_attached_policies(kind, name) | {policy.text for policy in inline}
         return not names <= {*expected, DISABLED, DISABLED_GROUP, _LEGACY_DENY_ALL_POLICY}
+
+    def _list_attached_policies(self, kind: str, name: str) -> set[str]:
+        listed = self._call_iam_action(f"ListAttached{kind}Policies", MaxItems="1000", **{f"{kind}Name": name})
+        return {policy.value("PolicyName") or "" for policy in xml.required_child(listed, "AttachedPolicies").children}
 
     def _list_access_keys(self, user: str) -> set[str]:
         keys = xml.required_child(
@@ -164,22 +178,29 @@ class UserImporter:
     def _create_group(self, name: str) -> None:
         group = self._export.groups[name]
         if self._find_iam_entity("Group", name, GroupName=name) is None:
-            self._call_iam_action("CreateGroup", GroupName=name)
-            self.created["groups"] += 1
+            self._create_entity("Group", name)
         elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
             raise Refused("NameTaken", "this cluster already has a group with this name and different policies")
         else:
-            self.existing.append(f"group {name}")
+            self._record_existing(f"group {name}")
         if group.status != "enabled":
             self._call_iam_action(
                 "PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY
             )
         members = [member for member in group.members or () if member in self._users]
         for member in members:
-            add = partial(self._call_iam_action, "AddUserToGroup", GroupName=name, UserName=member)
+            add = partial(self._add_member, name, member)
             if not self._try_create_iam_item(f"member {member} of group {name}", add):
                 self._plan.record_missing_membership(name, [member])
         self._attach_policies("Group", name, self._export.group_policies.get(name, ()), members)
+
+    def _add_member(self, group: str, user: str) -> None:
+        def is_member() -> bool:
+            listed = self._call_iam_action("ListGroupsForUser", UserName=user, MaxItems="1000")
+            return any(one.value("GroupName") == group for one in xml.required_child(listed, "Groups").children)
+
+        add = partial(self._call_iam_action, "AddUserToGroup", GroupName=group, UserName=user)
+        self._removals.link(f"member {user} of group {group}", add, is_member)
 
     def _create_external_identities(self) -> None:
         """Create the local users and groups that represent external identities from LDAP and OpenID Connect.
@@ -207,10 +228,9 @@ class UserImporter:
         """
         kind, which = one.kind, {f"{one.kind}Name": name}
         if self._find_iam_entity(kind, name, **which) is None:
-            self._call_iam_action(f"Create{kind}", Path=one.path, **which)
-            self.created[f"{kind.lower()}s"] += 1
+            self._create_entity(kind, name, Path=one.path)
         else:
-            self.existing.append(what)
+            self._record_existing(f"{kind.lower()} {name}", what)
         attach = partial(self._attach_policy, kind, name)
         lost = [
             each
@@ -233,20 +253,29 @@ class UserImporter:
                 self._plan.record_missing_policies(users, [policy])
 
     def _attach_policy(self, kind: str, name: str, policy: str) -> None:
-        if policy in self._arns:
-            self._call_iam_action(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
-        elif f"policy {policy}" in self._plan.losses:
-            raise Refused("NoSuchPolicy", "the policy was not imported")
+        if policy in self._arns or f"policy {policy}" in self._plan.losses:
+            self._attach_policy_once(kind, name, policy, self._arns.get(policy))
+
+    def _attach_policy_once(self, kind: str, name: str, policy: str, arn: str | None) -> None:
+        def attach() -> None:
+            if arn is None:
+                raise Refused("NoSuchPolicy", "the policy was not imported")
+            self._call_iam_action(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": arn})
+
+        item = f"policy {policy} of {kind.lower()} {name}"
+        self._removals.link(item, attach, lambda: policy in self._list_attached_policies(kind, name))
 
     def _create_access_key(self, name: str, key: PlannedKey) -> None:
         # An earlier release imported such an access key of MinIO's root user as a restricted user with a different IAM
         # path. That user keeps its policy, and does not become an administrator.
         if key.of_root and self._ensure_user(name, ROOT_KEYS_PATH):
-            self._call_iam_action("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR_POLICY_ARN)
+            self._attach_policy_once("User", name, "ClusterAdministrator", ADMINISTRATOR_POLICY_ARN)
         if name not in self._list_access_keys(key.user):
-            self._operator.send_json("POST", f"/users/{quote(key.user, safe='')}/keys", key.fields).body()
+            path = f"/users/{quote(key.user, safe='')}/keys"
+            self._removals.create(f"key {name}", lambda: self._operator.send_json("POST", path, key.fields).body())
             self.created["keys"] += 1
         else:
+            self._removals.confirm(f"key {name}")
             if key.is_active and "external" not in key.fields:  # LDAP or OpenID Connect may not be configured yet
                 self._require_access_key_works(name, key.fields["secret_key"])
             self.existing.append(f"key {name}")

@@ -85,10 +85,10 @@ def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old,
     oldest = {"versionId": list_key_versions(old, "box", "a")[0].version_id}
     run()
     new.call_for_headers("DELETE", "/box/a", query=oldest)
-    assert_equal(old, new, run())
+    assert_equal(old, new, run(copies_deleted=True))
     new.call_for_headers("DELETE", "/box/a", query=oldest)
     new.send_bytes("PUT", "/box/a", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
-    assert "protected by object lock in this cluster" in run().failed.first["box/a"]
+    assert "protected by object lock in this cluster" in run(copies_deleted=True).failed.first["box/a"]
     assert new.call("GET", "/box/a").body() == b"3"
 
 

@@ -136,6 +136,7 @@ def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
             patch.setattr(Transfer, "run", lambda _: CopyResult("null lost"))
             found = imported(source, here, exit_code=8)
             assert (found["at_source"], found["present"], list(found["errors"])) == (1, 0, ["odd/a"])
+        imported(source, here, "--copy-deleted")
         put(here, "odd", "mine", b"1")
         assert followed(source, here, monkeypatch).startswith("all objects copied, and 1 more are in this cluster")
         objects.clear()
@@ -391,7 +392,7 @@ def test_all_pages_of_buckets_are_read_and_another_document_is_no_empty_store(he
 
 @blocking
 def test_follow_that_is_stopped_in_its_first_pass_is_incomplete(here, monkeypatch):
-    def interrupt(*_):
+    def interrupt(*_, **_options):
         raise KeyboardInterrupt
 
     monkeypatch.setattr("api.migration.importing.buckets.compare_listings", interrupt)

@@ -292,3 +292,47 @@ def test_dns_keep_their_policies_and_keys_of_an_issuer_keep_their_claims():
     assert [one.policies for one in plan.stand_ins.values()] == [("readonly", "writeonly"), None, ()]
     user = decode_external_user(plan.keys["app"].fields["external"])
     assert (user.audience, user.name, user.policies) == ("files", "a@x", ("readonly",))
+
+
+@blocking
+def test_a_repeated_import_adds_nothing_that_was_removed(target, operator, tmp_path):
+    secret, names = "the-secret", ("attached", "member", "gone", "keyless")
+    assets = {
+        "policies": {"list": {"Statement": [LISTING]}, "unused": {"Statement": [LISTING]}},
+        "users": {name: {"secretKey": secret, "status": "enabled"} for name in names},
+        "groups": {"all": {"status": "enabled", "members": ["member"]}},
+        "user_mappings": {"attached": {"policy": "list"}},
+        "group_mappings": {"all": {"policy": "list"}},
+    }
+    file = write_export(tmp_path / "x.zip", assets)
+
+    def imported(*options, code):
+        line = [str(file), "--endpoint", target.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
+        done = CliRunner().invoke(main, ["import", "iam", *line, *options])
+        assert done.exit_code == code, done.output
+        return json.loads(done.stdout)
+
+    imported(code=0)
+    with S3Client(target, service="iam") as iam:
+        arn = call_iam(iam, "GetUser", UserName="gone").find("GetUserResult").find("User").value("Arn")
+        policies = arn.replace("user/gone", "policy/")
+        call_iam(iam, "DetachUserPolicy", UserName="attached", PolicyArn=f"{policies}list")
+        call_iam(iam, "DeletePolicy", PolicyArn=f"{policies}unused")
+        call_iam(iam, "RemoveUserFromGroup", UserName="member", GroupName="all")
+        for name in ("gone", "keyless"):
+            call_iam(iam, "DeleteAccessKey", UserName=name, AccessKeyId=name)
+        call_iam(iam, "DeleteUser", UserName="gone")
+    assets["users"]["later"] = {"secretKey": secret, "status": "enabled"}
+    write_export(file, assets)
+    again = imported(code=8)
+    assert again["created"] == {"users": 1, "keys": 1, "groups": 0, "policies": 0}
+    assert {what for what, why in again["left_out"].items() if "--copy-deleted" in why} == {
+        "policy list of user attached",
+        "member member of group all",
+        "policy unused",
+        "user gone",
+        "key keyless",
+    }
+    assert not any(allowed(target, name, secret, "GET", "/") for name in ("attached", "member"))
+    assert imported("--copy-deleted", code=0)["created"] == {"users": 1, "keys": 2, "groups": 0, "policies": 1}
+    assert all(allowed(target, name, secret, "GET", "/") for name in ("attached", "member"))
