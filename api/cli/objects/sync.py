@@ -2,7 +2,8 @@
 
 A file and an object of the same size count as identical, without being read, in two cases:
 
-* The file's modification time equals the object's creation time. `sync` sets that time on the files that it downloads.
+* In a download, the file's modification time equals the object's creation time. `sync` sets that time on the files that
+  it downloads. An upload cannot rely on this, because some programs keep the modification time of a file they edit.
 * In an upload, an earlier run has stored or compared the file, and neither the file nor the object has changed since
   (`open_synced_file_cache`).
 
@@ -327,8 +328,6 @@ def _is_file_already_uploaded(
     file_stat = stat_for_fingerprint(file)
     if entry.unreadable is True or file_stat.st_size != entry.size:
         return False
-    if not options.checksum and _mtime_matches_creation_time(file_stat, _object_creation_time_s(entry)):
-        return True
     is_known = not options.checksum and equal.file_still_matches_object(file_stat, entry.key, entry.etag)
     if not is_known and not comparison.has_same_content(client, bucket, entry, file):
         return False

@@ -259,6 +259,17 @@ async def test_a_file_is_read_again_only_if_it_or_its_object_has_changed(
         assert [await run("--dry-run"), await run(), await run()] == [both, both, (0, [])]
 
 
+async def test_an_edit_that_keeps_the_size_and_time_of_a_downloaded_file_is_uploaded(tmp_path: Path) -> None:
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/in/a.txt", b"one")
+        await trilith("sync", "s3://default/in", str(tmp_path / "tree"))
+        before = (file := tmp_path / "tree/a.txt").stat()
+        file.write_text("two")
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        await trilith("sync", str(tmp_path / "tree"), "s3://default/in")
+        assert (await cluster.get("/objects/in/a.txt")).body == b"two"
+
+
 async def test_a_file_that_has_just_changed_is_not_remembered(tmp_path: Path, compared: list[str]) -> None:
     (tmp_path / "a").write_text("one")
     async with commands() as (trilith, _):
