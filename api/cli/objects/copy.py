@@ -1,7 +1,7 @@
 """`trilith cp`: uploads, downloads, and copies inside the store.
 
 `s3://NAME` is an object, and `./NAME` or `/NAME` is a file. A name without such a prefix is an object if it begins with
-an existing bucket. So the meaning of a copy inside the store does not depend on the files in the current folder.
+an existing bucket. If it is also a local path, it is refused, because either guess may copy the wrong data.
 """
 
 import os
@@ -79,8 +79,8 @@ def cp(
     trilith cp s3://photos/cat.jpg .             download
     trilith cp s3://photos/cat.jpg s3://backup/  copy inside the store
 
-    You can omit s3://, because a name that begins with an existing bucket refers to the store. A name that begins with
-    ./ or / is always a file, and - is standard input or output. In scripts, always write s3:// or ./.
+    You can omit s3://, because a name that begins with an existing bucket refers to the store, unless it is also a
+    local path. A name that begins with ./ or / is always a file, and - is standard input or output.
 
     With --recursive, copying BUCKET/a/ to BUCKET/b turns a/x into b/x. Without the trailing slash, a/x becomes b/a/x.
 
@@ -129,7 +129,8 @@ def cp(
 def _determine_copy_direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
     """Decide whether the arguments mean an upload, a download or a copy inside the store.
 
-    Raises click.UsageError if both are files, and Refused (NoSuchBucket) if the source is neither a file nor a bucket.
+    Raises click.UsageError if both are files or one may be either, and Refused (NoSuchBucket) if the source is neither
+    a file nor a bucket.
     """
     if _is_local_path(source) and _is_local_path(target):
         raise click.UsageError(f"{source!r} and {target!r} are both files; write s3://BUCKET/KEY for one of them")
@@ -140,8 +141,8 @@ def _determine_copy_direction(client: Client, source: str, target: str, *, recur
     if not _is_url(source) and os.path.lexists(source):
         if not ((recursive or names.parse_name(source).key) and _starts_with_bucket(client, source)):
             return "upload"
-        _warn_ambiguous_name(source)
-    elif not (recursive or _is_url(source) or "/" in source or _starts_with_bucket(client, source)):
+        raise _ambiguous_name_error(source)
+    if not (recursive or _is_url(source) or "/" in source or _starts_with_bucket(client, source)):
         raise _missing_source_error(source)
     folder, slash, _ = target.rpartition("/")
     could_be_file = os.path.lexists(folder if slash else target) or (not slash and ("." in target or _is_url(source)))
@@ -150,7 +151,7 @@ def _determine_copy_direction(client: Client, source: str, target: str, *, recur
     if not _starts_with_bucket(client, target):
         return "download"
     if os.path.lexists(target):
-        _warn_ambiguous_name(target)
+        raise _ambiguous_name_error(target)
     return "inside"
 
 
@@ -204,12 +205,9 @@ def _missing_bucket_error(text: str, advice: str) -> Refused:
     return Refused("NoSuchBucket", f"there is no bucket {bucket!r}, and {advice}", detail={"status": "404"})
 
 
-def _warn_ambiguous_name(text: str) -> None:
+def _ambiguous_name_error(text: str) -> click.UsageError:
     name = escape_for_terminal(text)
-    print_message(
-        f"warning: {name} exists both locally and in the store; using s3://{name}. "
-        f"Write ./{name} for the file or folder"
-    )
+    return click.UsageError(f"{name} is a local path, and also begins with a bucket; write ./{name} or s3://{name}")
 
 
 def _copy_inside_store(

@@ -28,15 +28,16 @@ async def test_cp_uploads_downloads_and_copies(tmp_path, monkeypatch):
 
         (tmp_path / "photos").mkdir()
         (tmp_path / "photos/cat.jpg").write_text("another cat")
-        done = await trilith("cp", "photos/cat.jpg", "default/both")
-        assert "photos/cat.jpg exists both locally and in the store" in done.stderr
+        await trilith("cp", "s3://photos/cat.jpg", "default/both")
         assert (await trilith("cat", "default/both")).stdout == "cat"
 
         for line, code, said in (
+            ("photos/cat.jpg default/both", 2, "write ./photos/cat.jpg or s3://photos/cat.jpg"),
+            ("default/both photos/cat.jpg", 2, "write ./photos/cat.jpg or s3://photos/cat.jpg"),
             ("./cat.jpg ./other", 2, "both files"),
             ("dog.jpg photos", 3, "no bucket 'dog.jpg', and there is no file"),
             ("default/both backup", 3, "no bucket 'backup', and to download to a new file or folder, write ./backup"),
-            ("trip/dog.jpg photos", 3, "no bucket 'trip', and there is no file"),
+            ("trip/dog.jpg default", 3, "no bucket 'trip', and there is no file"),
             ("default/both backup/x", 3, "no bucket 'backup'"),
             ("cat.jpg photos --version-id 1", 2, "is a file"),
             ("default/both ./x --encrypt", 2, "is a file"),
