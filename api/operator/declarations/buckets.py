@@ -124,15 +124,16 @@ async def _read_object_lock(site: TargetCluster, name: str) -> Fields:
 async def _write_object_lock(site: TargetCluster, name: str, table: BucketTable) -> None:
     lock, default = table.lock, None
     if not lock:
-        raise Refused(
-            "InvalidBucketState", "object lock cannot be turned off; `lock = true` removes only the default retention"
-        )
+        raise Refused("InvalidBucketState", "object lock cannot be turned off")
     if isinstance(lock, Lock):
         default = DefaultRetention("GOVERNANCE" if lock.mode == "governance" else "COMPLIANCE", lock.days, lock.years)
-    before = ((await site.get_bucket(name)).lock or BucketLock()).default
+    elif ((await site.get_bucket(name)).lock or BucketLock()).default is not None:
+        raise Refused(
+            "InvalidBucketState",
+            "`lock = true` would remove the bucket's default retention; write that retention into the file, or remove "
+            f"it with `trilith lock clear {name}`",
+        )
     await site.buckets.set_object_lock(name, BucketLock(default), site.new_call())
-    if before is not None and default is None:
-        site.warnings.append(f"`lock = true` removes the default retention of {name}, so new objects are not locked")
 
 
 async def _read_history_and_snapshots(site: TargetCluster, name: str) -> Fields:

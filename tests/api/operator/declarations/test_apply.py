@@ -281,8 +281,8 @@ async def test_a_bucket_is_not_public_between_two_private_states(tmp_path, monke
         assert "nothing to change" in (await site.apply(f"[bucket.default]\n{after}")).stdout
 
 
-@pytest.mark.exhaustive
-async def test_the_plan_warns_before_a_default_retention_is_removed(tmp_path):
+async def test_a_file_that_omits_a_default_retention_does_not_remove_it(tmp_path):
     async with running_site(tmp_path) as site:
         await site.apply('[bucket.vault]\nversioning = true\nlock = { mode = "compliance", days = 30 }')
-        assert "removes the default retention" in (await site.apply("[bucket.vault]\nlock = true", "--plan")).stderr
+        assert "trilith lock clear vault" in (await site.apply("[bucket.vault]\nlock = true", code=1)).stderr
+        assert "days = 30" in await site.export()
