@@ -19,6 +19,7 @@ from api.cli.options import (
     bypass_option,
     parse_object_or_prefix,
     partial_name_option,
+    plan_option,
     refuse_version_with_recursive,
     require_recursive_for_partial_name,
     uses_object_port,
@@ -425,6 +426,7 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Sel
 @partial_name_option
 @version_option("Delete this version permanently.")
 @bypass_option
+@plan_option
 @uses_object_port
 def rm(
     name: str,
@@ -432,6 +434,7 @@ def rm(
     is_partial: bool,
     version: str | None,
     bypass: bool,
+    plan: bool,
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
@@ -446,12 +449,16 @@ def rm(
         if recursive:
             targets = [names.Name(where.bucket, entry.key) for entry in listings.select_objects(client, where)]
         is_missing = not recursive and objects.is_missing(client, targets[0])
-        removed = [] if is_missing else [*map(str, remove_objects(client, targets, bypass=bypass))]
+        targets = [] if is_missing else targets
+        removed = [*map(str, targets if plan else remove_objects(client, targets, bypass=bypass))]
     if is_missing:
         what, hint = ("no such version of", "") if version else ("no object", "; --recursive removes a folder")
-        print_message(f"there is {what} {escape_for_terminal(str(targets[0]))}, so nothing was removed{hint}")
+        print_message(f"there is {what} {escape_for_terminal(str(where))}, so nothing was removed{hint}")
     if as_json:
-        print_json({"removed": removed})
+        print_json({"removed": removed, "dry_run": True} if plan else {"removed": removed})
+    elif plan:
+        for one in removed:
+            click.echo(f"would delete {escape_for_terminal(one)}")
     elif recursive:
         print_message(f"removed {plural(len(removed), 'object')}")
 

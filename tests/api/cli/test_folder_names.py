@@ -34,6 +34,9 @@ async def test_commands_on_objects_leave_the_siblings_alone(monkeypatch, tmp_pat
         assert await keys_of(trilith, "ls", "-r", "photos/copy") == [f"copy/{key}" for key in FOLDER]
 
         await site.put("logs")
+        planned = await trilith("rm", "-r", "s3://photos/logs", "--plan")
+        assert planned.stdout.splitlines() == [f"would delete photos/{key}" for key in ("logs", *FOLDER)]
+        assert await keys_of(trilith, "ls", "-r", "photos/logs") == ["logs", *FOLDER]
         await trilith("rm", "-r", "s3://photos/logs")
         for command in (
             "rm -r NAME",
