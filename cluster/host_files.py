@@ -14,6 +14,8 @@ BACKUP_FOLDER = "trilith-backup"
 """The subfolder of a backup destination that holds all backup files. Nothing outside it is touched."""
 MINIO_CONFIG_FILE = "minio-config.json"
 """The file that stores the settings made with `mc admin config` (`api.operator.minio.config.stored`)."""
+BACKUP_PASSWORD_FILE = "backup-password.json"  # noqa: S105 - the name of a file
+"""The file with the public key that is derived from the backup password (`api.steward.backup_password`)."""
 RETIRED_FILE = "credentials.retired"
 """The file with a hash of each root secret that `trilith key rotate-root` has replaced.
 
@@ -45,6 +47,7 @@ COPIED_FILE = "copied"
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
+BACKUP_PASSWORD = "backup password"  # noqa: S105 - the name of a shared item
 
 
 class HostFile(NamedTuple):
@@ -77,6 +80,7 @@ HOST_FILES = (
     HostFile("tls/public.key", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public.pem", in_setup=True, shared_as=CERTIFICATE),
     HostFile(MINIO_CONFIG_FILE, in_setup=True, shared_as=MINIO_CONFIG),
+    HostFile(BACKUP_PASSWORD_FILE, is_needed=True, in_setup=True, shared_as=BACKUP_PASSWORD),
     HostFile("metrics.token"),
     HostFile("recipient.secret", is_needed=True, is_set_aside=True),
     HostFile("shared.json", is_set_aside=True),

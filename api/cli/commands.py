@@ -84,6 +84,7 @@ _BACKUP = {
     "get": ".metadata.extract:get",
     "schedules": ".metadata.schedules:schedules",
     "unschedule": ".metadata.schedules:unschedule",
+    "password": ".metadata.password:set_password",
     "verify": ".metadata.backup:verify",
     "restore": ".metadata.restore:restore",
     "adopt": ".metadata.restore:adopt",
@@ -127,11 +128,11 @@ cluster."""
 _BACKUP_HELP = """Back up a cluster, and restore it.
 
 \b
-trilith backup add /mnt/backup --full --every 1d --keep 7
+trilith backup add /mnt/backup --every 1d --keep 7
 trilith backup get /mnt/backup photos/cat.jpg --into photos
-trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
+trilith backup restore /mnt/backup /srv/new
 
-A full backup contains everything except cluster.key. Without --full, a backup is one file with only the metadata."""
+A restore needs only the backup and its password: the backup password, or else a root password that you have chosen."""
 
 HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
     "Start here": {

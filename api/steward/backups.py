@@ -1,4 +1,4 @@
-"""Starts scheduled backups, each as a separate process (`api.host.backup.__main__`).
+"""Starts scheduled backups and the upkeep of their destinations, each as a process (`api.host.backup.__main__`).
 
 Every steward does this, with or without the lease, because a destination folder may exist on only one host. The
 metadata assigns a run to the first host that starts it, and a run whose host is lost expires
@@ -14,8 +14,10 @@ from functools import partial
 import trio
 
 from api.runtime.workers.worker import Worker
+from api.steward.backup_password import current_tag, read_stored_tags
 from cluster.config import Config
-from cluster.host_files import BACKUP_FOLDER
+from cluster.host_files import BACKUP_FOLDER, BACKUP_PASSWORD_FILE
+from cluster.identity import file_version
 from cluster.local.hosts import own_host_address
 from cluster.log import get_logger
 from cluster.process import make_parent_death_hook
@@ -38,6 +40,8 @@ MAINTENANCE_RETRY_S = 120.0
 """The initial delay before a failed cleanup of a backup destination (removing old runs, locking files) is retried. The
 delay grows with the age of the failure, up to an hour."""
 
+_KEY_FILES = ("cluster.key", "credentials.json", BACKUP_PASSWORD_FILE)
+
 _log = get_logger("steward")
 
 
@@ -53,6 +57,9 @@ class ScheduledBackups:
         # For each backup destination, the time of the last attempt to remove its old backups and to lock its files.
         self._upkeep_ms: dict[str, int] = {}
         self._all_dated_right_at = trio.current_time()  # when no schedule last had a date in the future
+        self._key_files_version: object = None
+        self._tag = ""
+        self._tags_tried: dict[str, str] = {}  # by destination; a failure is recorded, and retried as a cleanup
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:
@@ -62,6 +69,8 @@ class ScheduledBackups:
         found = await self._meta.read(ListBackups())
         if not any(record.is_schedule_ahead(found.now_ms) for record in found.records):
             self._all_dated_right_at = trio.current_time()
+        has_runs = any(record.good and record.good.full for record in found.records)
+        tag = await trio.to_thread.run_sync(self._read_current_tag) if has_runs else ""
         for record in found.records:
             is_idle = record.running is None and record.destination not in self._busy
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
@@ -75,7 +84,23 @@ class ScheduledBackups:
                 self._busy.add(record.destination)
                 self._upkeep_ms[record.destination] = found.now_ms
                 self._nursery.start_soon(self._run_backup_or_back_off, record, 0.0)
+            elif (
+                is_idle
+                and record.good
+                and record.good.full
+                and tag not in ("", self._tags_tried.get(record.destination))
+            ):
+                self._busy.add(record.destination)
+                self._tags_tried[record.destination] = tag
+                self._nursery.start_soon(self._run_backup_or_back_off, record, None)
         return POLL_S
+
+    def _read_current_tag(self) -> str:
+        """Return `current_tag`. The files are read only after a change, so that their drive can sleep. Blocks."""
+        version = [file_version(self._config.host_file(name)) for name in _KEY_FILES]
+        if version != self._key_files_version:
+            self._key_files_version, self._tag = version, current_tag(self._config)
+        return self._tag
 
     def _is_cleanup_retry_due(self, record: BackupRecord, now_ms: int) -> bool:
         if record.good is None or not record.needs_cleanup_retry:
@@ -84,7 +109,7 @@ class ScheduledBackups:
         last_ms = max(record.good.ended_ms, tried_ms if tried_ms <= now_ms + TOLERANCE_MS else 0)
         return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * MAINTENANCE_RETRY_S, last_ms - record.good.ended_ms))
 
-    async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float) -> None:
+    async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float | None) -> None:
         run = partial(self._run_backup_process, record, late_s)
         try:
             await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
@@ -95,19 +120,29 @@ class ScheduledBackups:
             await trio.sleep(RETRY_MS / 1000)
         self._busy.remove(record.destination)
 
-    def _run_backup_process(self, record: BackupRecord, late_s: float) -> None:
+    def _run_backup_process(self, record: BackupRecord, late_s: float | None) -> None:
         """Run the backup process and wait for it, unless this host should still leave the run to other hosts.
 
-        Blocks; call it in a thread. The process is terminated when that thread exits.
+        `late_s` is None if the process only has to store the cluster keys. Blocks; call it in a thread. The process is
+        terminated when that thread exits.
         """
-        assert record.schedule is not None
-        if late_s >= backup_start_delay_s(record, host_name(self._config)):
-            arguments = (self._config.base, record.destination, str(record.schedule.keep))
+        host = host_name(self._config)
+        if self._must_store_keys(record, host) if late_s is None else late_s >= backup_start_delay_s(record, host):
+            arguments = (self._config.base, record.destination, str(record.schedule.keep if record.schedule else 0))
             command = [sys.executable, "-P", "-m", "api.host.backup", *arguments]
             # The command runs this package's own backup module.
             subprocess.check_output(  # noqa: S603
                 command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=make_parent_death_hook()
             )
+
+    def _must_store_keys(self, record: BackupRecord, host: str) -> bool:
+        """Return whether the keys or the password have changed since this host wrote to a destination. A host that
+        cannot reach the destination leaves it to the host of the last run, which reports the failure. Blocks."""
+        name = record.destination
+        if read_stored_tags(self._config).get(name) == self._tag:
+            return False
+        is_last_host = not own_host_address(self._config) or (record.good is not None and record.good.host == host)
+        return is_last_host or name.startswith("target:") or os.path.isdir(os.path.join(name, BACKUP_FOLDER))
 
 
 def host_name(config: Config) -> str:

@@ -71,7 +71,7 @@ class BackupWorkload:
 
     async def _make_backup(self, *options: str) -> str:
         """Make one full backup. Return the empty string on success, or the exit code and output on failure."""
-        code, output = await self._site.run_command("backup", "add", *self._target_arguments, "--full", *options)
+        code, output = await self._site.run_command("backup", "add", *self._target_arguments, *options)
         if b"Traceback" in output:
             self._site.record_violation(f"a backup crashed: {output.decode()}")
         if b"damaged file" in output:

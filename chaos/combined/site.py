@@ -6,6 +6,7 @@ as a violation, and is restarted.
 """
 
 import math
+import os
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
@@ -22,6 +23,7 @@ from api.core.data.nodes import Nodes
 from api.operator.admin.action import connect_to_cluster
 from chaos.combined.corruption import CorruptedReplica
 from chaos.faults.harness import Harness, RunOptions, adjustable_clock_wrappers, running_harness
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.harness.network import ProxiedCluster
 from chaos.harness.processes import ClusterProcesses
 from chaos.load.load import FULL_MIX, PART_BYTES, UPLOAD_S_MAX
@@ -240,7 +242,8 @@ class ClusterUnderTest:
     async def run_command(self, *arguments: str) -> tuple[int, bytes]:
         """Run `trilith` with these arguments, and return its exit code and its combined output."""
         line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
-        done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
+        variables = os.environ | BACKUP_PASSWORD_ENV
+        done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False, env=variables)
         return done.returncode, done.stdout + done.stderr
 
     async def retry_disk_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:

@@ -30,6 +30,9 @@ NO_USER_STATE_ENV = {"XDG_STATE_HOME": os.devnull}
 """Environment variables that keep a test cluster out of the user's state directory, so that the user's own `trilith`
 commands do not find it."""
 
+BACKUP_PASSWORD_ENV = {"TRILITH_BACKUP_PASSWORD": "chosen-for-the-backups"}
+"""Environment variables with which a cluster that has a generated root key makes a complete backup."""
+
 
 class LocalCluster:
     """A context manager that starts a cluster in `folder` with `trilith up --detach`, and stops it at the end.

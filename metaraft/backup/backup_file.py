@@ -2,7 +2,8 @@
 
     the database, a file of LMDB | setup, if any | footer of 4,096 bytes
 
-    setup  = zeros up to a multiple of 4,096 | `cluster.local.setup` | its length u32 | "TRILSETU"
+    setup  = zeros up to a multiple of 4,096 | keys, if any | `cluster.local.setup` | its length u32 | "TRILSETU"
+    keys   = the cluster keys, wrapped by the backup password | their length u32 | "TRILKEYS"
     footer = "TRILSNAP" | format u32 | length u32 | that many bytes of JSON (`Manifest`) | zeros | BLAKE3 of all this
 
 All numbers are big-endian. The manifest is at the end, so that LMDB can open the database in place, without space for a
@@ -48,6 +49,7 @@ FOOTER_BYTES = 4096
 _MAGIC = b"TRILSNAP"
 _HEAD = struct.Struct(">8sII")
 _SETUP_MAGIC = b"TRILSETU"
+_KEYS_MAGIC = b"TRILKEYS"
 _SETUP_END = struct.Struct(">I8s")
 _LMDB_META = struct.Struct("=48xI92xQ")  # extracts the page size and the last page number (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
@@ -186,9 +188,10 @@ def find_mirror_log_offset(descriptor: int) -> int:
     return 0
 
 
-def encode_host_settings_section(packed: bytes) -> bytes:
+def encode_host_settings_section(packed: bytes, wrapped_keys: bytes = b"") -> bytes:
     """Encode the section of a backup file that follows the database and holds the host's settings."""
-    data = packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
+    keys = wrapped_keys and wrapped_keys + _SETUP_END.pack(len(wrapped_keys), _KEYS_MAGIC)
+    data = keys + packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
     return bytes(-len(data) % FOOTER_BYTES) + data
 
 
@@ -197,10 +200,23 @@ def read_packed_host_settings(file: Path) -> bytes:
 
     Raises the same errors as `read_manifest`.
     """
-    end = read_manifest(file).size - _SETUP_END.size
+    return _read_section(file, read_manifest(file).size, _SETUP_MAGIC)
+
+
+def read_wrapped_cluster_keys(file: Path) -> bytes:
+    """Return the wrapped cluster keys in a backup file, or empty bytes if it has none.
+
+    Raises the same errors as `read_manifest`.
+    """
+    packed = read_packed_host_settings(file)
+    return packed and _read_section(file, read_manifest(file).size - _SETUP_END.size - len(packed), _KEYS_MAGIC)
+
+
+def _read_section(file: Path, stop: int, wanted: bytes) -> bytes:
+    end = stop - _SETUP_END.size
     with file.open("rb") as source:
         length, magic = _SETUP_END.unpack(os.pread(source.fileno(), _SETUP_END.size, end))
-        return os.pread(source.fileno(), length, end - length) if magic == _SETUP_MAGIC and length < end else b""
+        return os.pread(source.fileno(), length, end - length) if magic == wanted and length < end else b""
 
 
 def verify_database_hash(

@@ -93,12 +93,13 @@ def save_backup(
     replace: bool,
     watcher: ProgressListener,
     records: bool = False,
+    wrapped_keys: bytes = b"",
     export: tuple[Path, Callable[[], None]] | None = None,
 ) -> Manifest:
     """Save a backup file of the running cluster's metadata, and return its manifest. Blocks.
 
     With `records`, the cluster records the file as its last backup. If `file` is only temporary, `export` has the final
-    path and a function that copies the file there.
+    path and a function that copies the file there. `wrapped_keys` are stored in the file.
 
     Raises Refused if the file exists (FileExists), is being written (SaveUnderWay) or does not fit (NoRoom);
     Unavailable if no member can send a snapshot (NoQuorum and others); Corrupt if verification fails; and OSError if
@@ -114,7 +115,7 @@ def save_backup(
     )
 
     async def write() -> Manifest:
-        manifest = await _BackupDownload(config, me, client, partial, descriptor, watcher).run()
+        manifest = await _BackupDownload(config, me, client, partial, descriptor, watcher, wrapped_keys).run()
         await trio.to_thread.run_sync(_rename_to_final_name, partial, file, replace)
         if export:
             await trio.to_thread.run_sync(export[1])
@@ -167,12 +168,14 @@ class _BackupDownload:
     partial: Path
     descriptor: int
     watcher: ProgressListener
+    wrapped_keys: bytes
 
     async def run(self) -> Manifest:
         """Try the members in turn, retrying those that lag, and return the manifest. If all fail, raise the last
         error."""
         last: TrilithError = Unavailable("NoQuorum", "no member responded")
-        setup = encode_host_settings_section(await trio.to_thread.run_sync(encode_host_config_backup, self.config))
+        packed = await trio.to_thread.run_sync(encode_host_config_backup, self.config)
+        setup = encode_host_settings_section(packed, self.wrapped_keys)
         begun = trio.current_time()
         at_least = await self.client.read_index(deadline=begun + self.config.timings.metadata_deadline_s)
         deadline = begun + CATCH_UP_TIMEOUT_S

@@ -42,7 +42,7 @@ def unmet_precondition(members: Sequence[MemberStatus]) -> str:
             return f"{one.name} still runs Trilith {one.version}; stop its host, and upgrade it"
         if one.role == "leader" and is_read_only(one):
             return (
-                f"{one.shortage}. To copy the data to another drive instead, run `trilith backup add FOLDER --full`, "
+                f"{one.shortage}. To copy the data to another drive instead, run `trilith backup add FOLDER`, "
                 "and then `trilith backup restore FOLDER NEW_FOLDER`"
             )
     return next((one.upgrade_blocker for one in members if one.upgrade_blocker), "")

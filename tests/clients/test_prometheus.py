@@ -20,7 +20,7 @@ import pytest
 
 from api.cli.monitoring.commands import ALERTS
 from chaos.harness import clock_offset
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES
 from cluster.process import read_pid
@@ -66,7 +66,9 @@ def expressions(cluster: LocalCluster) -> dict[str, str]:
 
 
 def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus, tmp_path: Path) -> None:
-    cluster.run_command("backup", "add", str(tmp_path / "backup"), "--dir", str(cluster.folder))
+    cluster.run_command(
+        "backup", "add", str(tmp_path / "backup"), "--dir", str(cluster.folder), env=os.environ | BACKUP_PASSWORD_ENV
+    )
     http = Http(cluster.access())
     waiting = expressions(cluster)
     assert len(waiting) > 30

@@ -142,15 +142,16 @@ def test_the_service_restarts_with_what_root_has_changed(host):
 
 def test_root_writes_its_own_output_and_restores_it_for_the_owner(host):
     host(
-        "trilith user add bob; trilith get default/key got; trilith export --secrets secrets; trilith backup add saved"
+        "trilith user add bob; trilith get default/key got; trilith export --secrets secrets; "
+        "echo chosen-for-the-backups > password; trilith backup add saved --metadata-only --password-file password"
     )
     assert {*host("stat -c %U got saved secrets/*").split()} == {"root"}
-    assert "FileExists" in host.refusal("trilith backup add saved")
-    assert "outside /root" in host.refusal("trilith backup add /root/full --full")
+    assert "FileExists" in host.refusal("trilith backup add saved --metadata-only")
+    assert "outside /root" in host.refusal("trilith backup add /root/full")
     host(f"""
         cp {HOME}/cluster.key .; install -d -o trilith /srv/{{file,full}}
-        trilith backup add /srv/backup --full --every 1d; trilith backup remove /srv/backup
-        trilith backup restore saved /srv/file --cluster-key-file cluster.key --members 1
+        trilith backup add /srv/backup --every 1d; trilith backup remove /srv/backup
+        trilith backup restore saved /srv/file --password-file password --members 1
         trilith backup restore /srv/backup /srv/full --cluster-key-file cluster.key --disk=/srv/disks/{{a,b}} \
           --members 1 --admin-port 0
         trilith settings set s3.region=eu-west-1 --dir /srv/full
@@ -175,7 +176,7 @@ def test_root_adds_and_replaces_a_new_drive_and_the_journal_has_the_warnings(hos
 
 
 def test_a_folder_outside_the_sandbox_is_refused_until_the_remedy_is_applied(host):
-    for line in ("disk add /home/d", "backup add /home/d --full --every 1d", "settings set audit.directory=/home/d"):
+    for line in ("disk add /home/d", "backup add /home/d --every 1d", "settings set audit.directory=/home/d"):
         assert "ReadWritePaths=-/home/d" in host.refusal(f"trilith {line}")
     host("""
         mkdir /home/d; printf '[Service]\nReadWritePaths=-/home/d\n' | systemctl edit --stdin trilith
@@ -186,7 +187,7 @@ def test_a_folder_outside_the_sandbox_is_refused_until_the_remedy_is_applied(hos
 def test_links_in_the_folder_lead_root_nowhere(host):
     host("mkdir /etc/empty; echo kept > /etc/kept")
     host("ln -s /etc/empty link; ln -s /etc/kept cluster.key.new", "trilith")
-    for line in ("cluster-key add", f"backup add {HOME}/link/saved", f"init {HOME}/link/new"):
+    for line in ("cluster-key add", f"backup add {HOME}/link/saved --metadata-only", f"init {HOME}/link/new"):
         host(f"trilith {line} || true")
     host(f"rm -f {HOME}/link {HOME}/cluster.key.new")
     assert host("ls -A /etc/empty; cat /etc/kept") == "kept\n"

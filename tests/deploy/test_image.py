@@ -63,7 +63,8 @@ def test_a_command_of_root_acts_as_the_user_of_the_server(engine, image, folders
     container = engine.start("--user=12345:12345", f"--env=TRILITH_DIR={first}", image, "server", folders)
     container.wait_healthy()
     container.retry("trilith", "status")
-    script = "trilith backup add /root/saved; trilith settings set s3.region=eu-west-1"
+    script = "TRILITH_BACKUP_PASSWORD=chosen-here trilith backup add /root/saved --metadata-only; "
+    script += "trilith settings set s3.region=eu-west-1"
     engine("exec", "--user=0", container.name, "sh", "-ec", script)
     assert "eu-west-1" in container.run("cat", f"{first}/cluster.toml")
     assert container.run("find", "/data", "-mindepth", "1", "-user", "root") == ""

@@ -116,7 +116,7 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
             with suppress(Failed):  # an overloaded server may count as degraded
                 container.run("trilith", "status")
         running.result()
-        container.run("trilith", "backup", "add", "/tmp/backup", "--full")
+        container.run("trilith", "backup", "add", "/tmp/backup")
     assert "is too low" not in container.logs()
 
 
@@ -128,7 +128,7 @@ def test_full_backups_during_bursts_fit_into_64_mib_more(engine, image, mib, fol
     with unharmed(container), ThreadPoolExecutor(1) as thread:
         running = thread.submit(load.run, "burst")
         for number in itertools.count():
-            container.run("trilith", "backup", "add", f"/tmp/backup-{number}", "--full")
+            container.run("trilith", "backup", "add", f"/tmp/backup-{number}")
             if running.done():
                 break
         running.result()

@@ -14,6 +14,7 @@ import pytest
 from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.presigned import presigned_link
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from tests.clients.environments import program
 from tests.driver import TRILITH, trilith
 from tests.folders import DISK, short_folder
@@ -127,7 +128,7 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
     with volume.trilith(TRILITH_ACCEPT_LOSSES="1") as new:
         assert {name.split()[0] for name in volume.differences(new)} == {"/plain/parts"}
         new.store.must("DELETE", "/plain/a0")
-        trilith("backup", "add", folder.parent / "backup", "--full", "--dir", folder)
+        trilith("backup", "add", folder.parent / "backup", "--dir", folder, env=BACKUP_PASSWORD_ENV)
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
     trilith("backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}")
     with volume.trilith() as new:

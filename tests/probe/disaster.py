@@ -12,6 +12,7 @@ from hashlib import md5
 from http.client import HTTPException
 from pathlib import Path
 
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from tests.driver import IS_SEEDED, trilith, wait
 from tests.load import load_in_threads
 from tests.seeded import random_bytes
@@ -49,8 +50,10 @@ class Operator:
         return shlex.split(line)[1:]
 
     def type(self, host, line, *codes):
-        """Run a line, answer its question with yes, and return all that it prints."""
-        return trilith(*self.words(host, line), server=self.hosts[host], code=codes or 0, input="y\n")
+        """Run a line, answer its question with yes, and return all that it prints. A variable replaces the prompt for
+        the backup password."""
+        options = {"code": codes or 0, "input": "y\n", "env": BACKUP_PASSWORD_ENV}
+        return trilith(*self.words(host, line), server=self.hosts[host], **options)
 
     @contextmanager
     def inviting(self, host, line):

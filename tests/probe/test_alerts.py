@@ -81,15 +81,15 @@ def test_a_planned_restart_under_load_sends_nothing():
 def test_a_failed_backup_is_announced_once_by_two_processes_that_restart():
     site = Alerted("--apis=2")
     drive = site.new_drive("saved")
-    site.run("backup", "add", drive.folder / "b", "--full", "--every", "1h")
+    site.run("backup", "add", drive.folder / "b", "--every", "1h")
     free_space, drive.free_bytes = drive.free_bytes, 0
-    assert site.run("backup", "add", drive.folder / "b", "--full", code=None).returncode
+    assert site.run("backup", "add", drive.folder / "b", code=None).returncode
     site.hears("backup")
     with site.stopped():
         pass
     time.sleep(40)
     drive.free_bytes = free_space
-    site.run("backup", "add", drive.folder / "b", "--full")
+    site.run("backup", "add", drive.folder / "b")
     site.hears_each_end()
     assert len(site.messages) == 2
     site.run("alert", "test")

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from api.runtime.http.timestamps import iso_time
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.driver import Http, trilith
 from tests.http_response import HttpResponse
@@ -159,7 +159,11 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         with writing(old) as acknowledged:
             block_until(lambda: len(acknowledged) > 30, logs=old.log_tails)
             before = dict(acknowledged)
-            saved = json.loads(trilith("backup", "add", file, "--dir", old.folder, "--json").stdout)
+            saved = json.loads(
+                trilith(
+                    "backup", "add", file, "--metadata-only", "--dir", old.folder, "--json", env=BACKUP_PASSWORD_ENV
+                ).stdout
+            )
             at_end = len(acknowledged)
             block_until(lambda: len(acknowledged) > at_end + 30, logs=old.log_tails)
         content.objects |= before
@@ -211,7 +215,18 @@ def test_a_restored_cluster_accepts_writes_with_far_higher_revisions_and_can_be_
     version = http("PUT", "/buckets/versions/objects/new", b"newer").headers["x-version-id"]
     assert int(version[:16], 16) > restored.revision + (1 << 40)
     assert site.status()["state"] == "ok"
-    saved = json.loads(trilith("backup", "add", site.folder / "file", "--dir", site.folder, "--json").stdout)
+    saved = json.loads(
+        trilith(
+            "backup",
+            "add",
+            site.folder / "file",
+            "--metadata-only",
+            "--dir",
+            site.folder,
+            "--json",
+            env=BACKUP_PASSWORD_ENV,
+        ).stdout
+    )
     assert saved["revision"] > restored.revision
 
 

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from tests.api.core.compression.compressing import MIXED
 from tests.driver import Http, trilith
 from tests.long_timeouts import init_cluster
@@ -41,7 +41,7 @@ def assert_compressed_and_readable(http):
 def test_compressed_objects_come_back_from_a_full_backup_and_from_the_disks(folder, tmp_path):
     with LocalCluster(init_cluster(folder)) as first:
         store_compressed(Http(first.access()))
-        trilith("backup", "add", tmp_path, "--full", "--dir", folder)
+        trilith("backup", "add", tmp_path, "--dir", folder, env=BACKUP_PASSWORD_ENV)
     for member in ("meta-1", "meta-2"):
         shutil.rmtree(folder / member)
     second = LocalCluster(folder.with_name("second"))

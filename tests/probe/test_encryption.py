@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES
 from tests.api.core.encryption import reader
@@ -65,7 +66,7 @@ def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
         send_key_in_failing_requests(http, roles.access())
         for key, data in (("inline", CONTROL), ("chunk", CONTROL * 500)):
             assert http("PUT", f"/objects/{key}", data).status == 201
-        trilith("backup", "add", backup, "--dir", folder)
+        trilith("backup", "add", backup, "--metadata-only", "--dir", folder, env=BACKUP_PASSWORD_ENV)
         (folder / "cluster.key").rename(folder / "moved")
         assert json.loads(trilith("check", "--read", "--json", "--dir", folder).stdout)["read"]["corrupt"] == 0
         (folder / "moved").rename(folder / "cluster.key")

@@ -20,7 +20,7 @@ from api.host.backup import add
 from api.host.backup.connection import connect
 from api.host.backup.locks import Lock
 from api.host.backup.stores import FolderStore
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.host_files import BACKUP_FOLDER
@@ -165,18 +165,15 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
         one.run("target", "add", "offsite", f"s3+{store.endpoint}/ready", *login)
         buckets = populate(one, s3)
         state = state_of(s3, buckets)
+        two.run("backup", "password", env=BACKUP_PASSWORD_ENV)
         acknowledged = back_up_under_changes(one, s3, "target:offsite/first")
     for host in (one, two, three):
         host.lose()
     new = four.folder
     with s3_at(four, root) as s3, minio(tmp_path) as store:
         use_keys(monkeypatch, store)
-        restore = [
-            "backup",
-            "restore",
-            f"{store.endpoint}/ready/first",
-            f"--cluster-key-file={one.folder}/cluster.key",
-        ]
+        (password := tmp_path / "password").write_text(*BACKUP_PASSWORD_ENV.values())
+        restore = ["backup", "restore", f"{store.endpoint}/ready/first", f"--password-file={password}"]
         restore += [f"--disk={tmp_path}/{name}" for name in "wxyz"]
         steps = (
             lambda: any(new.parent.glob(".*/metadata")),
@@ -242,14 +239,19 @@ def test_minio_frees_all_versions_of_a_removed_run_and_keeps_a_locked_one(folder
         third, fourth = (add.add_backup_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
         assert (fourth.removal.locked, fourth.not_removed) == ([third.run.name], "")
         cluster.run_command(
-            "backup", "verify", f"{store.endpoint}/vault", "--run", third.run.name, "--dir", str(folder)
+            "backup",
+            "verify",
+            f"{store.endpoint}/vault",
+            "--run",
+            third.run.name,
+            f"--cluster-key-file={folder}/cluster.key",
         )
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
 def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number):
     destination = tmp_path / "saved"
-    line = [*TRILITH, "backup", "add", destination, "--full", "--dir", folder]
+    line = [*TRILITH, "backup", "add", destination, "--dir", folder]
     with (
         LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
         connect(cluster.config) as connection,

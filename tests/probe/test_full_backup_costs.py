@@ -1,6 +1,7 @@
 """What a full backup costs: time beside a download, bytes after a small change, and memory. `-s` shows the figures."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -13,7 +14,7 @@ from random import Random
 import pytest
 
 from api.client.s3 import S3Client
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import ClusterOptions
 from tests.driver import TRILITH
@@ -36,9 +37,9 @@ def put(cluster, numbers, size, seed=""):
 
 def back_up(folder, destination):
     """The run, and the peak of the command's memory without mapped files."""
-    line = [*TRILITH, "backup", "add", destination, "--full", "--json", "--dir", folder]
+    line = [*TRILITH, "backup", "add", destination, "--json", "--dir", folder]
     peak = 0
-    with subprocess.Popen(line, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(line, stdout=subprocess.PIPE, env=os.environ | BACKUP_PASSWORD_ENV) as process:
         while process.poll() is None:
             if found := re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{process.pid}/status").read_text()):
                 peak = max(peak, int(found[1]) * KIB)

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from api.client.endpoint import ConnectionSettings
-from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
@@ -173,7 +173,9 @@ def assert_blocked(host, reason):
     response = host.http.s3("GET", "/default/small")
     assert (response.status, reason in response.body.decode()) == (503, True)
     assert reason in host.run("disk", "set", "chunk-1", "--weight=50", code=CommandExit.UNAVAILABLE)
-    assert reason in host.run("backup", "add", host.site.mode.root / "file", code=CommandExit.UNAVAILABLE)
+    assert reason in host.run(
+        "backup", "add", host.site.mode.root / "file", "--metadata-only", code=CommandExit.UNAVAILABLE
+    )
     assert backups_before_upgrade(host.site.mode.root) == []
 
 
@@ -260,8 +262,8 @@ def test_a_store_on_a_read_only_drive_names_the_commands_that_copy_its_data_out(
         said = trilith("up", cluster, "--detach", "--port=0", "--admin-port=0", enter=drives.enter, code=None)
         assert said.returncode == CommandExit.UNAVAILABLE, said
         for text in (said, trilith("status", cluster, enter=drives.enter, code=None)):
-            assert "`trilith backup add FOLDER --full`, and then `trilith backup restore FOLDER NEW_FOLDER`" in text
-        trilith("backup", "add", backup, "--full", "--dir", cluster, enter=drives.enter)
+            assert "`trilith backup add FOLDER`, and then `trilith backup restore FOLDER NEW_FOLDER`" in text
+        trilith("backup", "add", backup, "--dir", cluster, enter=drives.enter, env=BACKUP_PASSWORD_ENV)
         keys = f"--cluster-key-file={cluster}/cluster.key", f"--credentials-file={cluster}/credentials.json"
         trilith("backup", "restore", backup, copy.folder, *keys, "--port=0", "--admin-port=0", enter=drives.enter)
         assert_objects(Http(copy.access()))

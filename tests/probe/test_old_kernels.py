@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 
 from api.client.endpoint import ConnectionSettings
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from cluster.linux import make_syscalls_fail
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CA_CERTIFICATE
@@ -84,7 +85,8 @@ def test_a_server_needs_nothing_newer_than_linux_3_10(folder, tmp_path, monkeypa
             assert client(urls.object).s3("PUT", path, body).status == 200
         run("process", "restart", "api-1")
         run("check")
-        run("backup", "add", "--full", tmp_path / "backup")
+        monkeypatch.setenv(*next(iter(BACKUP_PASSWORD_ENV.items())))
+        run("backup", "add", tmp_path / "backup")
     with server(folders, **old) as urls:
         assert all(client(urls.object).s3("GET", path).body == body for path, body in bodies.items())
         assert client(urls.operator)("GET", "/metrics").status == 200

@@ -188,7 +188,7 @@ def test_a_backup_fills_in_what_the_last_drive_lacks(operator):
 @pytest.mark.simulated
 def test_a_copy_of_the_objects_refills_restored_metadata_whose_disks_are_gone(operator):
     operator.create(1, PLAIN_UP)
-    operator.type(1, "trilith backup add /media/usb/metadata --dir /srv/trilith")
+    operator.type(1, "trilith backup add /media/usb/metadata --metadata-only --dir /srv/trilith")
     for bucket in ("plain", "coded"):
         operator.type(1, f"trilith sync s3://{bucket} /media/usb/{bucket} --dir /srv/trilith")
     operator.lose_system_drives(1)

@@ -279,7 +279,7 @@ def test_a_replacement_that_is_too_small_is_refused_before_anything_is_rebuilt()
 def restore_onto(site, gib):
     """Back up a server of four drives, and restore and resume it on new drives of these sizes."""
     backup = site.new_drive("backup").folder
-    site.run("backup", "add", backup, "--full")
+    site.run("backup", "add", backup)
     key, server = site.file("cluster.key", (site.folder / "cluster.key").read_bytes()), site.servers[0]
     with site.stopped():
         server.drives = [sized_drive(site, name, size) for name, size in gib.items()]

@@ -63,7 +63,7 @@ def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
     site.put("deleted")
     site.run("rm", "files/deleted")
     site.run("lifecycle", "add", "files", "--expire-days", "30")
-    site.run("backup", "add", site.new_drive("usb").folder, "--full", "--every", "1d")
+    site.run("backup", "add", site.new_drive("usb").folder, "--every", "1d")
     site.http.s3("PUT", "/locked", b"", {"x-amz-bucket-object-lock-enabled": "true"})
     until = iso_time_in_seconds(int(1000 * (time.time() + 900)))
     lock = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": until}

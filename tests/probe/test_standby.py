@@ -115,7 +115,7 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     assert first.http("GET", "/minio/health/ready", key=False).status == 503
     first.running.wait_for("does not serve")
     first.running.wait_for("has replaced this site")
-    first.run("backup", "add", site.new_drive("usb").folder / "saved", "--full")
+    first.run("backup", "add", site.new_drive("usb").folder / "saved")
     first.running.stop()
     add_standby(site, second, first, name="first")
     first.running.wait_for("only this site has 2 changes:\n  PutObject files/only-here\n  AddUser late\n")

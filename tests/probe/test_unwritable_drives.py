@@ -228,7 +228,7 @@ def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(d
         [reason] = block_until(lambda: server.status()["reasons"], lambda found: "Unmount it" in str(found))
         assert f"the drive of {server.folders[0]} has failed" in reason
         assert "Clients are served, and no data is at risk" in reason
-        server.run("backup", "add", tmp_path / "backup", "--full")
+        server.run("backup", "add", tmp_path / "backup")
         block_until(lambda: subprocess.run([*drives.enter, "umount", folders[0]], check=False).returncode == 0)
         subprocess.check_call([*drives.enter, "mount", "-t", "tmpfs", "-o", "size=8g", "new", folders[0]])
         subprocess.check_call([*drives.enter, "mkdir", "-p", server.folders[0]])
@@ -321,7 +321,7 @@ def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, 
     else:
         block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
     with server.running():
-        run("backup", "add", tmp_path / "backup", "--full")
+        run("backup", "add", tmp_path / "backup")
         run("check", "--json", code=(0, 8))  # the kill may have left a chunk without its last replica
         for bucket in ("plain", "sealed"):
             run("backup", "get", tmp_path / "backup", bucket, tmp_path / bucket)
@@ -331,7 +331,7 @@ def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, 
 def test_a_backup_begins_again_on_another_drive_and_writes_nothing_without_one(drives):
     own, other = mounted(drives, 2, "tmpfs")
     server = Server(drives, [own])
-    add = "backup", "add", other / "daily", "--full"
+    add = "backup", "add", other / "daily"
     with server.running():
         server.populate()
         server.run(*add)

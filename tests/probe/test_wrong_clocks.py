@@ -36,7 +36,7 @@ def test_the_first_minutes_after_a_downtime_make_up_for_garbage_collection_and_t
 def test_schedules_and_settings_work_after_a_clock_that_was_ahead(site):
     site.start()
     site.put("k")
-    site.run("backup", "add", folder := site.new_drive("saved").folder / "b", "--full", "--every=1d")
+    site.run("backup", "add", folder := site.new_drive("saved").folder / "b", "--every=1d")
     with site.stopped():
         set_clock(site, 366 * DAY_S)
     wait(lambda: [*folder.glob("*/runs/2027*")])
@@ -54,11 +54,11 @@ def test_the_status_reports_an_old_backup_without_a_schedule_until_it_is_forgott
     site.start()
     drive = site.new_drive("saved").folder
     for name in ("offsite", "2026-01-01"):
-        site.run("backup", "add", drive / name, "--full")
+        site.run("backup", "add", drive / name)
     with site.stopped():
         set_clock(site, 9 * DAY_S)
     site.wait_ok()
-    site.run("backup", "add", drive / "2026-01-10", "--full")
+    site.run("backup", "add", drive / "2026-01-10")
     [note] = [one for one in site.status()["notes"] if " is old" in one]
     assert f"{drive}/offsite is old: it began 9 days ago" in note
     site.run("backup", "unschedule", drive / "offsite", "--forget")

@@ -1,7 +1,9 @@
 """The problems of backups, and the faults from which a schedule finds its own way out."""
 
 import errno
+import shutil
 import time
+from functools import partial
 
 import pytest
 
@@ -9,9 +11,10 @@ from api.host.backup import locks
 from api.host.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import Unavailable
+from cluster.errors import TrilithError, Unavailable
 from cluster.host_files import BACKUP_FOLDER
 from cluster.limits import MIB
 from tests.api.chunk_daemons import replace_put
@@ -23,7 +26,7 @@ from tests.replicas import replicas_below
 
 def back_up(site, *options, server=None):
     folder = site.new_drive("saved", server).folder / "b"
-    site.run("backup", "add", folder, "--full", *options, server=server)
+    site.run("backup", "add", folder, *options, server=server)
     return folder
 
 
@@ -40,7 +43,7 @@ def block_removals(site, folder):
     """Another machine reads the backup while a run ends. Returns its lock."""
     locks.ACQUIRE_TIMEOUT_S = 1
     FolderStore(folder / BACKUP_FOLDER).write(name := "locks/shared-0-1-1-0", [b"held"])
-    site.run("backup", "add", folder, "--full", "--keep=1", code=8)
+    site.run("backup", "add", folder, "--keep=1", code=8)
     return folder / BACKUP_FOLDER / name
 
 
@@ -88,6 +91,18 @@ def test_no_host_replaces_a_backup_that_a_wrong_clock_has_dated(site):
     site.follow()
 
 
+@repairs("backups", "lacks its key", "backup password")
+def test_a_schedule_has_no_password(site):
+    site.start()
+    folder = back_up(site, "--every=30s", "--keep=1")
+    site.run("key", "rotate-root")
+    site.problem()
+    runs = {*folder.glob("*/runs/*")}
+    wait(lambda: {*folder.glob("*/runs/*")} - runs)
+    site.follow("--password-file", site.file("password", *BACKUP_PASSWORD_ENV.values()))
+    site.run("backup", "verify", folder, env=BACKUP_PASSWORD_ENV)
+
+
 @repairs("backups", "did not finish", "backup add")
 def test_old_runs_were_not_removed(site):
     site.start()
@@ -102,7 +117,7 @@ def test_a_disk_was_down_during_a_backup(site):
     folder = back_up(site, "--every=1d")
     site.put("k")
     site.run("process", "stop", "chunk-1", "--force")
-    site.run("backup", "add", folder, "--full", code=8)
+    site.run("backup", "add", folder, code=8)
     site.run("process", "start", "chunk-1")
     site.follow()
 
@@ -121,7 +136,7 @@ def test_a_backup_from_after_the_loss_is_not_the_remedy():
     (site := Site()).start()
     body, _ = site.put("k", MIB), back_up(site)
     lose_all_chunks(site)
-    site.run("backup", "add", site.new_drive("later").folder / "b", "--full", code=8)
+    site.run("backup", "add", site.new_drive("later").folder / "b", code=8)
     site.follow(finding=site.problem("The backup in", "backup check"))
     assert site.http.s3("GET", "/files/k").body == body
 
@@ -209,7 +224,7 @@ def test_a_server_starts_on_restored_folders_and_its_schedule_goes_on(drives):
 def test_a_server_goes_back_to_a_backup_of_its_metadata(drives):
     (site := Site()).start(drives=drives)
     body, file = site.put("k", MIB), site.new_drive("saved").folder / "metadata"
-    site.run("backup", "add", file)
+    site.run("backup", "add", file, "--metadata-only")
     site.http.s3("DELETE", "/files/k")
     site.put("later")
     restore = "backup", "restore", file, "--server", *(one.folder for one in site.servers[0].drives)
@@ -286,7 +301,7 @@ def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
     site.put("k")
     folder, server, require = back_up(site), site.servers[0], locks.Lock.require_still_held
     locks.Lock.require_still_held = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
-    server.type("backup", "add", folder, "--full", "--keep=1", "--dir", site.folder)
+    server.type("backup", "add", folder, "--keep=1", "--dir", site.folder)
     time.sleep(5)
     server.cut_power()
     assert len([*folder.glob("*/locks/*")]) == 1
@@ -295,7 +310,7 @@ def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
     site.launch(server)
     wait(lambda: site.status().get("state") in ("ok", "degraded"))
     site.run("backup", "verify", folder, "--read")
-    site.run("backup", "add", folder, "--full", "--keep=1")
+    site.run("backup", "add", folder, "--keep=1")
     assert not [*folder.glob("*/locks/*")]
 
 
@@ -310,8 +325,54 @@ def test_a_backup_from_before_the_write_is_not_the_remedy():
     body, later = site.put("later", MIB), site.new_drive("later").folder / "b"
     site.put("unsaved", MIB + 9000)
     max(replicas_below(site.folder), key=lambda one: one.locate().length).zero()
-    site.run("backup", "add", later, "--full", code=8)
+    site.run("backup", "add", later, code=8)
     site.http.s3("DELETE", "/files/unsaved")
     lose_all_chunks(site)
     site.follow(finding=site.problem(f"The backup in {later}", "backup check"), code=(0, 8))
     assert site.http.s3("GET", "/files/later").body == body
+
+
+@pytest.mark.simulated
+def test_a_changed_root_password_restores_an_earlier_run_without_another_run():
+    (site := Site()).start()
+    site.run("bucket", "set", "files", "--encrypt")
+    body, folder, server = site.put("k", MIB), back_up(site, "--every=1d"), site.servers[0]
+    site.run("cluster-key", "rotate")
+    with site.stopped():
+        site.key = site.key[0], "changed in the compose file"
+    password = {"TRILITH_BACKUP_PASSWORD": site.key[1]}
+    wait(lambda: site.run("backup", "verify", folder, env=password, code=(0, 8)).returncode == 0)
+    assert len([*folder.glob("*/runs/*")]) == 1
+    with site.stopped():
+        server.drives[0].erase()
+        site.run("backup", "restore", folder, "--server", site.folder, env=site.root_variables("server"))
+    wait(lambda: site.http.s3("GET", "/files/k").body == body, retried=(OSError, TrilithError))
+
+
+@pytest.mark.simulated
+def test_a_password_that_is_set_on_one_host_protects_the_backup_of_another():
+    (site := Site()).start(hosts=3)
+    folder = back_up(site, server=(last := site.servers[2]))
+    site.run("backup", "password", env=BACKUP_PASSWORD_ENV, code=(0, 8))
+    verify = partial(site.run, "backup", "verify", folder, env=BACKUP_PASSWORD_ENV, server=last, code=(0, 8))
+    wait(lambda: verify().returncode == 0)
+    site.wait_ok()
+
+
+@pytest.mark.simulated
+def test_an_earlier_image_of_a_server_leaves_the_later_runs_alone():
+    (site := Site()).start()
+    folder, image = back_up(site, "--every=60s", "--keep=1"), site.new_drive("image").folder / "copy"
+    with site.stopped():
+        shutil.copytree(site.folder, image, ignore=shutil.ignore_patterns("run"))
+    site.wait_ok()
+    site.put("newer")
+    site.run("backup", "add", folder)
+    with site.stopped():
+        runs = {*folder.glob("*/runs/*")}
+        shutil.copytree(image, site.folder, dirs_exist_ok=True)  # the files keep their inodes, as in a clone
+    wait(lambda: "--take-over" in str(site.status().get("reasons")))
+    assert {*folder.glob("*/runs/*")} == runs
+    site.run("backup", "add", folder, "--take-over", "--keep=1")
+    site.wait_ok()
+    assert "newer" in site.run("backup", "ls", folder, "files", "--run", max(runs).name)

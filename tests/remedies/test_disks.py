@@ -496,7 +496,7 @@ def test_a_recovered_cluster_runs_out_of_space(site):
 def test_a_restore_is_interrupted(site):
     site.start()
     body, saved, server = site.put("k", MIB), new_folder(site), site.servers[0]
-    site.run("backup", "add", saved, "--full")
+    site.run("backup", "add", saved)
     key = site.file("key", (site.folder / "cluster.key").read_text())
     with site.stopped(starts=False):
         server.drives[0].erase()

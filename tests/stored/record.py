@@ -71,7 +71,9 @@ def make_cluster(folder: Path, backup: Path) -> None:
             _fill_level_6(filling)
         if LEVEL >= 7:
             _fill_level_7(filling)
-        filling.run(f"backup add {backup} --full")
+        (password := folder.with_name("password")).write_text("chosen-for-the-backups")
+        filling.run(f"backup add {backup} --password-file {password}")
+        password.unlink()
         filling.run("process stop steward-1")
         if LEVEL >= 5:
             _commit_level_5(filling)

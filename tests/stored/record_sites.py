@@ -60,6 +60,7 @@ def record_backup(parent, number):
     """Only the member runs, so the backup matches the disks of the stored cluster."""
     unpack(f"cluster-{number}", folder := parent / "cluster")
     (folder / "run").mkdir(mode=0o700)
+    (password := folder / "password").write_text("chosen-for-the-backups")
     member = Path(make.PROGRAM).with_name("python"), "-P", "-m", "metaraft", "--node=meta-1"
     with subprocess.Popen([*member, "--config", folder / "cluster.toml"], stderr=subprocess.PIPE, text=True) as process:
         try:
@@ -67,6 +68,7 @@ def record_backup(parent, number):
             run(
                 *(("snapshot", "save") if number < 3 else ("backup", "add")),
                 parent / "metadata.snapshot",
+                *(("--metadata-only", f"--password-file={password}") if number >= 8 else ()),
                 "--dir",
                 folder,
             )

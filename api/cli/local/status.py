@@ -261,7 +261,7 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
         if one.age_s is not None or one.dated_ahead or every or running:
             yield f"backup: {last}, in {escape_for_terminal(one.destination)}{every}{running}"
     if not any(one.full or one.every_s or one.progress is not None for one in facts.backups):
-        yield "backup: no full backup; `trilith backup add FOLDER --full --every 1d` makes one each day"
+        yield "backup: no full backup; `trilith backup add FOLDER --every 1d` makes one each day"
 
 
 def _capacity_and_fault_tolerance_lines(facts: StatusFacts) -> Iterator[str]:

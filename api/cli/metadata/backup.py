@@ -4,17 +4,26 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
 from api.cli.metadata import full_backup
+from api.cli.metadata.password import LACKS_PASSWORD, adopt_given_password, secret_options
 from api.cli.options import DurationType, dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
-from api.host.admin.saving import save_metadata_snapshot
-from api.host.backup.opening import backup_root_folder, is_bucket_destination, is_full_backup_destination
+from api.host.admin.saving import save_metadata_backup
+from api.host.backup.opening import (
+    backup_root_folder,
+    is_bucket_destination,
+    is_full_backup_destination,
+    scratch_folder,
+    scratch_parent_folder,
+)
+from api.host.backup.passwords import BackupSecrets, key_file_for_backup_file
 from api.host.backup.verify_metadata import KEYS_SHOWN_MAX, BackupContents, describe_needed_cluster_keys, verify_backup
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
@@ -22,84 +31,97 @@ from cluster.linux import require_linux
 from cluster.text import human_bytes, plural
 from metaraft.backup.backup_file import Manifest, read_manifest, sort_backups
 
-_FILE = click.Path(path_type=Path, dir_okay=False)
 
-
-@click.command(short_help="Back up a running cluster, in full or only its metadata.")
+@click.command(short_help="Back up a running cluster.")
 @click.argument("file", metavar="DESTINATION")
 @dir_option()
-@click.option("--full", is_flag=True, help="Also back up the object data. Later runs send only new chunks.")
 @click.option(
     "--every", type=DurationType(), help="Schedule the cluster to repeat this backup at this interval, such as 1d."
 )
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="After the backup, remove all but the newest N runs.")
 @click.option("--read", is_flag=True, help="Verify and repair all data in DESTINATION, instead of only a part of it.")
-@full_backup.cluster_key_file_option
+@click.option("--metadata-only", is_flag=True, help="Save no object data, but only the metadata, in a file.")
+@click.option("--full", is_flag=True, help="Make a full backup, which is the default.")
+@secret_options
 @click.option(
     "--force",
     is_flag=True,
-    help="Overwrite an existing backup file. With --full, start a new backup if the previous one has disappeared.",
+    help="Start a new backup if the previous one has disappeared. With --metadata-only, overwrite the file.",
 )
+@click.option("--take-over", is_flag=True, help="Write even though a copy of this server has made the newest run.")
 @json_option
 def save(
     file: str,
     directory: str | None,
-    full: bool,
     every: int | None,
     keep: int | None,
     read: bool,
-    cluster_key_file: Path | None,
+    metadata_only: bool,
+    full: bool,
+    secrets: BackupSecrets,
     force: bool,
+    take_over: bool,
     as_json: bool,
 ) -> None:
     """Back up a consistent state of a running cluster to DESTINATION, including all writes acknowledged so far.
 
-    With --full, DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX], and the backup contains
-    everything except cluster.key. Otherwise DESTINATION is a file, which contains only the metadata: buckets, users and
-    the names of all objects.
+    DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX]. Later runs send only new chunks. A
+    restore needs the backup and one password: the backup password, or else a root password that you have chosen. If
+    the cluster has no backup password, --password-file sets it.
 
-    Exit code 8: the backup was saved, but objects that the cluster has lost are missing from it, or old runs could not
-    be removed, or files could not be locked.
+    Exit code 8: the backup was saved, but it has no password, or objects that the cluster has lost are missing from it,
+    or old runs could not be removed, or files could not be locked.
     """
-    if full:
+    is_file = not is_full_backup_destination(file) and (os.path.exists(file) or file.endswith(".snapshot"))
+    if not metadata_only:
+        if is_file and not full:
+            raise click.UsageError("a backup to a file needs --metadata-only; for a full backup, give a folder")
         full_backup.run_full_backup(
             load_cluster_config(directory),
             file,
             keep or 0,
-            cluster_key_file,
+            secrets,
             every_s=every,
             read=read,
             force=force,
+            takes_over=take_over,
             as_json=as_json,
         )
         return
-    if every or keep or read or cluster_key_file or is_full_backup_destination(file):
-        raise click.UsageError("a folder, a bucket, --every, --keep, --read and --cluster-key-file need --full")
+    if full or every or keep or read or take_over or secrets.key_file or is_full_backup_destination(file):
+        raise click.UsageError(
+            "--metadata-only saves one file, so it excludes a folder, a bucket, --full, --every, --keep, --read, "
+            "--take-over and --cluster-key-file"
+        )
     config = load_cluster_config(directory)
+    password, problem = adopt_given_password(config, secrets.password)
     with progress_meter() as progress:
-        manifest = save_metadata_snapshot(config, Path(file), progress, replace=force, records=True)
+        manifest, has_keys = save_metadata_backup(config, Path(file), progress, password, replace=force)
     if as_json:
         print_json(manifest)
     else:
         click.echo(f"saved {escape_for_terminal(file)}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
         click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_format_backup_time(manifest)}")
+    if problem := problem or ("" if has_keys else f"{LACKS_PASSWORD}; then save the file again"):
+        print_message(escape_for_terminal(problem))
+        sys.exit(CommandExit.INCOMPLETE)
 
 
 @click.command()
 @click.argument("folder", default=".", metavar="[DESTINATION]")
 @dir_option()
-@full_backup.cluster_key_file_option
+@secret_options
 @json_option
-def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
+def show(folder: str, directory: str | None, secrets: BackupSecrets, as_json: bool) -> None:
     """List the runs of a full backup and the backup files in DESTINATION, oldest first. This does not verify them."""
     require_linux()
-    list_backups(folder, directory, cluster_key_file, as_json=as_json)
+    list_backups(folder, directory, secrets, as_json=as_json)
 
 
 def list_backups(
     folder: str,
     directory: str | None,
-    cluster_key_file: Path | None,
+    secrets: BackupSecrets,
     *,
     as_json: bool,
     buckets_of: Callable[[str], list[str]] | None = None,
@@ -109,9 +131,7 @@ def list_backups(
     if not is_full_backup_destination(folder):
         raise click.UsageError(f"{folder!r} is not a directory, target:NAME or URL")
     has_runs = is_bucket_destination(folder) or backup_root_folder(folder).is_dir()
-    runs, is_complete = (
-        full_backup.read_backup_run_manifests(folder, directory, cluster_key_file) if has_runs else ([], True)
-    )
+    runs, is_complete = full_backup.read_backup_run_manifests(folder, directory, secrets) if has_runs else ([], True)
     found = [] if is_bucket_destination(folder) else _find_backup_files(Path(folder))
     if as_json:
         files = [{"file": str(file), "snapshot": manifest} for file, manifest in found]
@@ -149,12 +169,14 @@ def _find_backup_files(folder: Path) -> list[tuple[Path, Manifest]]:
 @full_backup.run_option
 @click.option("--read", is_flag=True, help="Also read and verify all object data of a full backup.")
 @dir_option()
-@click.option("--cluster-key-file", type=_FILE, help="Check which keys in the backup this cluster key can decrypt.")
+@secret_options
 @json_option
 def verify(
-    file: str, run_name: str | None, read: bool, directory: str | None, cluster_key_file: Path | None, as_json: bool
+    file: str, run_name: str | None, read: bool, directory: str | None, secrets: BackupSecrets, as_json: bool
 ) -> None:
     """Verify every byte and row of the metadata in a BACKUP, and check that a full backup has all chunks.
+
+    With --password-file or --cluster-key-file, also check that this secret opens the backup.
 
     Exit codes: 7 the metadata is damaged; 8 chunks or keys are missing, or another file is damaged.
     """
@@ -162,18 +184,23 @@ def verify(
     if not os.path.isfile(file):
         full_backup.report_if_backup_missing(file, directory)
     if is_full_backup_destination(file) or run_name:
-        found = full_backup.verify_full_backup(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
+        found = full_backup.verify_full_backup(file, directory, secrets, run_name, read=read, as_json=as_json)
     else:
-        found = verify_backup(Path(file), cluster_key_file)
+        with scratch_folder(scratch_parent_folder(None)) if secrets.password else nullcontext(Path()) as scratch:
+            key_file = key_file_for_backup_file(Path(file), secrets, scratch)
+            found = verify_backup(Path(file), key_file)
         (print_json if as_json else _print_verified_backup)(found)
-    given = escape_for_terminal(str(cluster_key_file or "the cluster"))
+        if secrets.password and key_file is None:
+            print_message(f"trilith: NoClusterKey: the password does not open {escape_for_terminal(file)}")
+            sys.exit(CommandExit.INCOMPLETE)
+    given = escape_for_terminal(str(secrets.key_file or "the cluster"))
     if lost := [key for key in found.named_keys if key.opens is False]:
         print_message(
             f"trilith: NoClusterKey: the encrypted objects need {describe_needed_cluster_keys(lost)}, "
             f"and {given} lacks it"
         )
         sys.exit(CommandExit.INCOMPLETE)
-    if cluster_key_file and {key.opens for key in found.access_keys} == {False}:
+    if secrets.key_file and {key.opens for key in found.access_keys} == {False}:
         print_message(
             f"trilith: NoClusterKey: {given} decrypts no access key of this backup, so a restore would lose them all"
         )

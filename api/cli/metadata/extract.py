@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 
 from api.cli.metadata.backup import list_backups
-from api.cli.metadata.full_backup import cluster_key_file_option, open_backup, run_option
+from api.cli.metadata.full_backup import open_backup, run_option
+from api.cli.metadata.password import secret_options
 from api.cli.options import (
     BUCKET,
     TEXT,
@@ -24,6 +25,7 @@ from api.client.names import Name, parse_name, parse_name_with_key
 from api.client.progress import escape_for_terminal
 from api.host.backup.locks import Lock
 from api.host.backup.objects import BackupRunReader, open_backup_run
+from api.host.backup.passwords import BackupSecrets
 from api.host.backup.to_bucket import restore_into_bucket
 from api.host.backup.to_folder import restore_to_folder
 from api.operator.admin.schema import Extracted, SavedObject
@@ -50,7 +52,7 @@ _EARLIER_VERSION_HINT = (
 @click.option("--versions", is_flag=True, help="List all versions and delete markers below the prefix.")
 @partial_name_option
 @dir_option()
-@cluster_key_file_option
+@secret_options
 @json_option
 def ls(
     text: str,
@@ -60,7 +62,7 @@ def ls(
     versions: bool,
     is_partial: bool,
     directory: str | None,
-    cluster_key_file: Path | None,
+    secrets: BackupSecrets,
     as_json: bool,
 ) -> None:
     """List the objects in the newest run of a full BACKUP. Without a BUCKET, list the runs and the buckets.
@@ -71,16 +73,16 @@ def ls(
 
     def buckets(newest: str) -> list[str]:
         with (
-            open_backup(text, directory, cluster_key_file) as destination,
+            open_backup(text, directory, secrets) as destination,
             open_backup_run(destination, run_name or newest) as saved,
         ):
             return saved.buckets()
 
     if name is None:
-        list_backups(text, directory, cluster_key_file, as_json=as_json, buckets_of=buckets)
+        list_backups(text, directory, secrets, as_json=as_json, buckets_of=buckets)
         return
     with (
-        open_backup(text, directory, cluster_key_file, shows_progress=False) as destination,
+        open_backup(text, directory, secrets, shows_progress=False) as destination,
         open_backup_run(destination, run_name) as saved,
     ):
         where = parse_name(name, is_partial=is_partial)
@@ -116,7 +118,7 @@ def ls(
     "--customer-key", type=_EXISTING_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER."
 )
 @dir_option()
-@cluster_key_file_option
+@secret_options
 @json_option
 def get(
     text: str,
@@ -130,7 +132,7 @@ def get(
     allow_public: bool,
     customer_key: Path | None,
     directory: str | None,
-    cluster_key_file: Path | None,
+    secrets: BackupSecrets,
     as_json: bool,
 ) -> None:
     """Restore one key, or else the folder with that name, from the newest run of a full BACKUP.
@@ -153,7 +155,7 @@ def get(
     config = load_cluster_config(directory) if into else None
     with (
         open_backup(
-            text, config.base if config else directory, cluster_key_file, needs_key=True, reports_damage=True
+            text, config.base if config else directory, secrets, needs_key=True, reports_damage=True
         ) as destination,
         Lock(destination.store, exclusive=False).held(if_writable=True),
         open_backup_run(destination, run_name) as saved,

@@ -5,15 +5,16 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from dataclasses import replace
 
 import click
 
+from api.cli.metadata.password import LACKS_PASSWORD, adopt_given_password, secret_options
 from api.cli.metadata.schedules import set_backup_schedule, validate_backup_schedule
 from api.cli.options import dir_option, json_option, load_cluster_config, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
-from api.host.backup.add import add_backup_run
+from api.host.backup.add import BackupResult, add_backup_run
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.locks import Lock
 from api.host.backup.mounts import shares_file_system_with_cluster
@@ -25,6 +26,7 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
+from api.host.backup.passwords import NO_SECRETS, BackupSecrets, has_keys_of_run, opens_run
 from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
 from api.host.backup.termination import interrupted_by_sigterm
 from api.host.backup.verify import report_backup_damage, report_missing_backup, verify_run_content
@@ -32,11 +34,11 @@ from api.host.backup.verify_metadata import (
     BackupContents,
     fetch_and_verify_metadata,
     format_run_time,
-    key_file_decrypts_run,
     print_damage,
     report_lost_objects,
 )
 from api.host.session import run_with_admin
+from api.steward.backup_password import BackupPassword
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit
@@ -46,11 +48,6 @@ from cluster.log import log_only_errors
 from cluster.text import human_bytes, plural
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup
 
-cluster_key_file_option = click.option(
-    "--cluster-key-file",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="The cluster.key of the full backup. Needed if the cluster is gone or does not have that key.",
-)
 run_option = click.option(
     "--run", "run_name", metavar="RUN", help="Use this run of the full backup instead of the newest."
 )
@@ -60,23 +57,34 @@ def run_full_backup(
     config: Config,
     text: str,
     keep: int,
-    key_file: Path | None,
+    secrets: BackupSecrets,
     *,
     every_s: int | None,
     read: bool,
     force: bool,
+    takes_over: bool,
     as_json: bool,
 ) -> None:
     """Run a full backup, print the result, and set up the schedule if `every_s` is given.
 
-    Exit with INCOMPLETE if objects are missing from the run, or if removing old runs or locking files failed.
+    Exit with INCOMPLETE if the run lacks objects or the cluster key, or if removing old runs or locking files failed.
     """
     log_only_errors()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:
         validate_backup_schedule(config, text, schedule.every_s)
+    password, problem = adopt_given_password(config, secrets.password)
+    secrets = replace(secrets, password=password)
     with _print_resume_hint_on_interrupt(), progress_meter() as progress:
         added = add_backup_run(
-            config, text, keep, schedule=schedule, read=read, force=force, key_file=key_file, progress=progress
+            config,
+            text,
+            keep,
+            schedule=schedule,
+            read=read,
+            force=force,
+            takes_over=takes_over,
+            secrets=secrets,
+            progress=progress,
         )
     run = added.run
     if as_json:
@@ -87,22 +95,7 @@ def run_full_backup(
         )
         if added.removal is not None and added.removal != RunRemovalResult():
             _print_run_removal_result(added.removal)
-    if run.mended_files:
-        print_message(f"repaired {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
-    if added.damaged_runs:
-        print_message(f"these earlier runs cannot be restored in full: {', '.join(added.damaged_runs)}")
-    if added.is_key_new:
-        if not is_bucket_destination(text) and shares_file_system_with_cluster(config, backup_root_folder(text)):
-            print_message("warning: the backup shares a drive with the cluster, and would be lost with that drive")
-        need = (
-            "nothing can be restored"
-            if is_bucket_destination(text)
-            else "keys and encrypted objects cannot be restored"
-        )
-        print_message(
-            f"Keep a copy of {config.display_path(config.identity.cluster_key)} off-site, and separate from the backup."
-        )
-        print_message(f"The backup does not contain it, and without it {need}.")
+    _print_remarks(config, added)
     if schedule:  # store the backup schedule a second time, in case storing it during the backup run failed
         set_backup_schedule(config, added.destination, schedule)
     if added.not_removed:
@@ -111,8 +104,23 @@ def run_full_backup(
         print_message(
             f"{report_lost_objects(run.lost)}, because they could not be read from any disk; `trilith check` shows why"
         )
-    if run.lost.objects or added.not_removed:
+    if problem := problem or ("" if added.has_keys else LACKS_PASSWORD):
+        print_message(escape_for_terminal(problem))
+    if run.lost.objects or added.not_removed or problem:
         sys.exit(CommandExit.INCOMPLETE)
+
+
+def _print_remarks(config: Config, added: BackupResult) -> None:
+    run, text = added.run, added.destination
+    if run.mended_files:
+        print_message(f"repaired {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
+    if added.damaged_runs:
+        print_message(f"these earlier runs cannot be restored in full: {', '.join(added.damaged_runs)}")
+    is_folder = not is_bucket_destination(text)
+    if added.is_key_new and is_folder and shares_file_system_with_cluster(config, backup_root_folder(text)):
+        print_message("warning: the backup shares a drive with the cluster, and would be lost with that drive")
+    if added.is_key_new and added.has_keys and (password := BackupPassword.of_cluster(config)):
+        print_message(f"A restore needs this backup and the {password.source} password. Keep that password elsewhere.")
 
 
 @contextmanager
@@ -126,12 +134,12 @@ def _print_resume_hint_on_interrupt() -> Iterator[None]:
 
 
 def read_backup_run_manifests(
-    text: str, directory: str | None, key_file: Path | None
+    text: str, directory: str | None, secrets: BackupSecrets
 ) -> tuple[list[RunManifest], bool]:
     """Return the manifests of a full backup's readable runs (a run is one execution of the backup), and whether all
     runs were readable. Print the error for each unreadable run."""
     unreadable: dict[str, Corrupt | Refused] = {}
-    with open_backup(text, directory, key_file) as destination:
+    with open_backup(text, directory, secrets) as destination:
         runs = destination.list_runs(unreadable)
     for _, error in sorted(unreadable.items()):
         print_message(f"trilith: {error.code}: {escape_for_terminal(error.message)}")
@@ -148,18 +156,28 @@ def print_backup_runs(runs: list[RunManifest]) -> None:
 
 
 def verify_full_backup(
-    text: str, directory: str | None, key_file: Path | None, run_name: str | None, *, read: bool, as_json: bool
+    text: str, directory: str | None, secrets: BackupSecrets, run_name: str | None, *, read: bool, as_json: bool
 ) -> BackupContents:
     """Verify a run of a full backup and print the result.
 
-    Exit with INCOMPLETE if anything is missing or damaged, or if `key_file` does not contain the run's cluster key.
+    Exit with INCOMPLETE if anything is missing or damaged, or if a restore would not get the run's cluster key.
     """
-    with open_backup(text, directory, key_file, reports_damage=True) as destination:
+    with open_backup(text, directory, secrets, reports_damage=True) as destination:
         run = destination.choose_backup_run(run_name)
         with Lock(destination.store, exclusive=False).held(if_writable=True):
             file, _, found = fetch_and_verify_metadata(destination, run)
+            has_keys = has_keys_of_run(destination, run)
             verdict = verify_run_content(destination, run, file, read=read)
-        is_wrong_key = key_file is not None and not key_file_decrypts_run(destination, run, key_file)
+        if secrets.key_file or secrets.password:
+            is_open, given = opens_run(destination, run, secrets), secrets.key_file or "the password"
+            key_problem = "" if is_open else f"{given} does not give the cluster key of this run"
+        elif has_keys:
+            key_problem = ""
+        else:
+            key_problem = (
+                "the backup lacks the cluster key of this run; set a password with `trilith backup password`, "
+                "or check your copy of the key with --cluster-key-file"
+            )
     if as_json:
         print_json(verdict)
     else:
@@ -167,17 +185,14 @@ def verify_full_backup(
             f"run {run.name} of cluster {run.metadata.cluster_id}, {format_run_time(run)}: {_format_run_size(run)}"
         )
     print_damage(verdict)
-    again = f"trilith backup add {shlex.quote(text)} --full --read"
+    again = f"trilith backup add {shlex.quote(text)} --read"
     if verdict.lost.objects:
         print_message(f"{report_lost_objects(verdict.lost)}; `{again}` sends again what the cluster still has")
     elif verdict.damaged:
         print_message(f"all objects can be restored; `{again}` repairs these files")
-    if is_wrong_key:
-        lost = "a restore with that file would lose access keys and encrypted objects"
-        print_message(
-            f"trilith: NoClusterKey: {escape_for_terminal(str(key_file))} lacks the cluster key of this run, so {lost}"
-        )
-    if verdict.lost.objects or verdict.damaged or is_wrong_key:
+    if key_problem:
+        print_message(f"trilith: NoClusterKey: {escape_for_terminal(key_problem)}")
+    if verdict.lost.objects or verdict.damaged or key_problem:
         sys.exit(CommandExit.INCOMPLETE)
     if not as_json:
         click.echo(
@@ -193,7 +208,7 @@ def verify_full_backup(
 @click.argument("names", metavar="[RUN]...", nargs=-1)
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="Remove all but the newest N runs of each cluster.")
 @dir_option()
-@cluster_key_file_option
+@secret_options
 @yes_option
 @json_option
 def remove(
@@ -201,7 +216,7 @@ def remove(
     names: tuple[str, ...],
     keep: int | None,
     directory: str | None,
-    cluster_key_file: Path | None,
+    secrets: BackupSecrets,
     yes: bool,
     as_json: bool,
 ) -> None:
@@ -212,7 +227,7 @@ def remove(
     require_linux()
     if names and keep:
         raise click.UsageError("give either runs or --keep, not both")
-    with open_backup(text, directory, cluster_key_file) as destination:
+    with open_backup(text, directory, secrets) as destination:
         destination.require_runs_exist(names)
         runs = destination.list_runs({})
     newest = {run.metadata.cluster_id: run.name for run in runs}
@@ -222,7 +237,7 @@ def remove(
     if chosen and not yes:
         print_message(f"To be removed permanently: {', '.join(chosen)}")
         confirm("nothing was removed")
-    with open_backup(text, directory, cluster_key_file) as destination:
+    with open_backup(text, directory, secrets) as destination:
         try:
             removal = remove_backup_runs(destination, chosen)
         finally:
@@ -264,7 +279,7 @@ def report_if_backup_missing(text: str, directory: str | None) -> None:
     """If the backup destination has no runs, report that to the cluster that runs on this host. Errors are ignored."""
     with suppress(TrilithError, OSError):
         if is_bucket_destination(text):
-            with open_backup(text, directory, None) as destination:
+            with open_backup(text, directory, NO_SECRETS) as destination:
                 has_runs = bool(destination.run_names())
         else:
             has_runs = (runs := backup_root_folder(text) / "runs").exists() and any(runs.iterdir())
@@ -277,7 +292,7 @@ def report_if_backup_missing(text: str, directory: str | None) -> None:
 def open_backup(
     text: str,
     directory: str | None,
-    key_file: Path | None,
+    secrets: BackupSecrets,
     *,
     needs_key: bool = False,
     reports_damage: bool = False,
@@ -294,17 +309,18 @@ def open_backup(
     config = None
     if directory is not None or text.startswith(TARGET_PREFIX):
         config = load_cluster_config(directory)
-    elif (needs_key or is_bucket_destination(text)) and key_file is None:
-        # Ignore errors: if no cluster is found, `open_destination` reports that the cluster key file is needed.
+    elif (needs_key or is_bucket_destination(text)) and secrets.key_file is None:
+        # Ignore errors: if no cluster is found, `open_destination` reports which secret is needed.
         with suppress(TrilithError, OSError):
             config = load_cluster_config(None)
     # Scheduled backups run as an ordinary user and must be able to use the backup's files, so do not create those files
     # as root.
     if config is None and not is_bucket_destination(text) and os.geteuid() == 0:
         act_as_cluster_owner(backup_root_folder(text))
+    secrets = replace(secrets, tries_root=needs_key or is_bucket_destination(text), asks=is_bucket_destination(text))
     with (
         progress_meter(quiet=not shows_progress) as progress,
-        open_destination(text, scratch_parent_folder(config), config, key_file, progress) as destination,
+        open_destination(text, scratch_parent_folder(config), config, secrets, progress) as destination,
     ):
         try:
             yield destination

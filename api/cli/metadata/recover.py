@@ -13,6 +13,7 @@ import click
 
 from api.cli.local.host_options import make_folders_absolute, resolve_member_folders
 from api.cli.local.up import start_host_and_print_outcome
+from api.cli.metadata.password import password_option
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.printer import Printer
@@ -82,6 +83,7 @@ _PORT = click.IntRange(0, 65535)
     "--backup", metavar="DEST", help="A backup file or a full backup that supplies what is missing on this host."
 )
 @click.option("--cluster-key-file", type=_EXISTING_FILE, help="The old cluster.key, unless DIRECTORY has it.")
+@password_option("The password of --backup, which replaces cluster.key")
 @click.option("--credentials-file", type=_EXISTING_FILE, help="The old credentials.json, if the cluster key is lost.")
 @click.option("--lose-encrypted", is_flag=True, help="Continue even though encrypted objects will be unreadable.")
 @click.option(
@@ -293,7 +295,7 @@ def _lost_settings_warnings(findings: RecoveryFindings) -> Iterator[str]:
     setup, files = findings.setup, findings.secrets.files if findings.secrets else {}
     if lost := [key for key in findings.state.access_keys if not key.opens]:
         keys = plural(len(lost), "access key of a user is", "access keys of users are")
-        yield f"{keys} lost without the old cluster key (--cluster-key-file)."
+        yield f"{keys} lost without the old cluster key (--cluster-key-file, or --backup with --password-file)."
     if not findings.has_root and findings.server:
         yield f"The root key is lost. Set MINIO_ROOT_USER={findings.server.root_name} and MINIO_ROOT_PASSWORD again."
     elif not findings.has_root:

@@ -19,6 +19,7 @@ from api.cli.local.host_options import (
     public_access_options,
 )
 from api.cli.metadata.full_backup import run_option
+from api.cli.metadata.password import secret_options
 from api.cli.metadata.recover import recover
 from api.cli.options import dir_option, directory_argument, json_option, yes_option
 from api.cli.output import print_json, print_message
@@ -27,6 +28,7 @@ from api.client.endpoint import cluster_directory
 from api.client.progress import escape_for_terminal
 from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk_after_restore, restore_metadata_backup
 from api.host.backup.opening import is_full_backup_destination
+from api.host.backup.passwords import BackupSecrets
 from api.host.backup.verify_metadata import BackupContents, VerifiedAccessKey, print_lost_access_keys
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
@@ -46,14 +48,10 @@ from cluster.text import human_bytes, plural
 @directory_argument(required=True)
 @click.argument("additional_folders", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
 @click.option("--server", is_flag=True, help="Restore into the folders of `trilith server`.")
+@secret_options
 @click.option(
-    "--cluster-key-file",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help=(
-        "The old cluster.key, which encrypts the users' secret keys and the KMS keys. Without it, those keys are lost."
-    ),
+    "--lose-encrypted", is_flag=True, help="Restore without the password, and lose the keys and the encrypted objects."
 )
-@click.option("--lose-encrypted", is_flag=True, help="Restore even though encrypted objects will be unreadable.")
 @click.option(
     "--credentials-file",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -86,7 +84,7 @@ def restore(
     directory: str,
     additional_folders: tuple[str, ...],
     server: bool,
-    cluster_key_file: Path | None,
+    secrets: BackupSecrets,
     credentials_file: Path | None,
     lose_encrypted: bool,
     run_name: str | None,
@@ -100,11 +98,13 @@ def restore(
     """Create a cluster in DIRECTORY from a BACKUP.
 
     A full backup is a FOLDER or https://HOST/BUCKET[/PREFIX]. The command verifies the backup, starts the cluster and
-    restores all object data. To resume an interrupted restore, run the same command again. With --server, give the same
-    folders as for `trilith server`:
+    restores all object data. To resume an interrupted restore, run the same command again.
+
+    The password comes from --password-file, from the server's root password variable, or from a prompt. With --server,
+    give the same folders as for `trilith server`:
 
     \b
-    trilith backup restore /backup --server '/mnt/drive{1...4}' --cluster-key-file cluster.key
+    trilith backup restore /backup --server '/mnt/drive{1...4}'
 
     A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`. With
     --server, the command instead rolls the stopped server back to that file. It first shows what will be lost, and asks
@@ -127,7 +127,8 @@ def restore(
             directory=str(folder_for_rollback((directory, *additional_folders))),
             backup=file,
             owner=file,
-            cluster_key_file=cluster_key_file,
+            cluster_key_file=secrets.key_file,
+            password=secrets.password,
             credentials_file=credentials_file,
             lose_encrypted=lose_encrypted,
             yes=yes,
@@ -140,9 +141,10 @@ def restore(
     spec = start_as_owner(
         build_host_spec(first, options | ({"member_dir": tuple(map(str, volumes))} if server else {}))
     )
-    cluster_key_file, credentials_file = readable_input_path(cluster_key_file), readable_input_path(credentials_file)
+    cluster_key_file, credentials_file = readable_input_path(secrets.key_file), readable_input_path(credentials_file)
     own_key = folder / Identity().cluster_key
     key_file = cluster_key_file or (own_key if own_key.exists() else None)
+    secrets = BackupSecrets(key_file, secrets.password, tries_root=key_file is None, asks=not lose_encrypted)
     if is_full:
         if hosts_first and not spec.address:
             raise click.UsageError("--hosts-first needs --address")
@@ -150,7 +152,7 @@ def restore(
             source=file,
             folder=folder,
             shape=(HostSpec(folders=tuple(volumes), layout="server") if server else spec).shape(),
-            key_file=key_file,
+            secrets=secrets,
             credentials_file=credentials_file,
             run_name=run_name,
             read=not no_read,
@@ -173,7 +175,7 @@ def restore(
     path = readable_input_path(Path(file))
     planned = replace(spec.shape(), chunkds=spec.chunkds or 0)
     made, found = restore_metadata_backup(
-        path, folder, planned, key_file, credentials_file, lose_encrypted=lose_encrypted
+        path, folder, planned, secrets, credentials_file, lose_encrypted=lose_encrypted
     )
     snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)
     lost = [key for key in found.access_keys if not key.opens]

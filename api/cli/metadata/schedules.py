@@ -66,7 +66,7 @@ def schedules(cluster: SelectedCluster, as_json: bool) -> None:
             )
         )
     else:
-        print_message("no backups are scheduled; `trilith backup add DESTINATION --full --every 1d` schedules them")
+        print_message("no backups are scheduled; `trilith backup add DESTINATION --every 1d` schedules them")
 
 
 def _schedule_row(one: ListedSchedule) -> tuple[str, ...]:

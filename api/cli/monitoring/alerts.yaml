@@ -170,7 +170,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --full --every 1d`.
+          summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --every 1d`.
           runbook_url: docs/backup.md#monitor-backups
       - alert: TrilithBackupOld
         expr: >-

@@ -24,15 +24,14 @@ from api.client.progress import escape_for_terminal
 from api.core.data.space import disks_in_use
 from api.core.events.registry import reseal_targets
 from api.core.kms.registry import reseal_named_keys
-from api.host.backup.opening import open_destination
+from api.host.backup.upkeep import store_keys_in_all_backups
 from api.host.session import run_with_cluster
 from api.host.sharing import ChangePublisher
 from api.protocols.iam.sts.credentials import USER_SESSION_S_MAX
 from cluster.config import Config
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused
 from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
-from cluster.local.copied import is_marked_as_copy
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
 from cluster.local.sections import lock_file_for_change
@@ -41,7 +40,6 @@ from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
-from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
@@ -136,10 +134,7 @@ def rotate(directory: str | None) -> None:
         write_cluster_keys(file, keys)
         sharing.publish_local_files(CLUSTER_KEY)
         count = _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config))
-    click.echo(
-        f"{_cluster_key_display_path(config)} has a new key; {count} secret keys were encrypted with it. "
-        "Keep a copy of the file"
-    )
+    click.echo(f"{_cluster_key_display_path(config)} has a new key; {count} secret keys were encrypted with it")
     click.echo(
         f"run `trilith cluster-key remove` after {_format_utc_minute(_previous_keys_needed_until(keys))}, "
         "to remove the old key"
@@ -186,42 +181,17 @@ def remove(directory: str | None, end_sessions: bool) -> None:
             )
             advice = "run `trilith cluster-key rotate` on each host where it did not run, then run this command again"
             raise Refused("KeyInUse", f"{message}; {advice}")
-        _store_previous_keys_in_backups(config)
+        # The next run of a backup could no longer store the previous keys.
+        for name, failure in store_keys_in_all_backups(config).items():
+            again = f"trilith backup add {shlex.quote(name)}"
+            advice = f"its next `{again}` needs --password-file or --cluster-key-file"
+            print_message(escape_for_terminal(f"{name}: {failure}; {advice}"))
         write_cluster_keys(file, replace(keys, previous=()))
         sharing.publish_local_files(CLUSTER_KEY)
     click.echo(
         f"{_cluster_key_display_path(config)} has no previous key any more; "
         "secrets and temporary credentials that were encrypted with a previous key are refused"
     )
-    click.echo(
-        "backup files from before the rotation need the previous key: keep the old copy of the key file as long as "
-        "you keep those backups"
-    )
-
-
-def _store_previous_keys_in_backups(config: Config) -> None:
-    """Store the previous cluster keys in each full backup now, because the backup's next run may come after those keys
-    are removed."""
-    found = _run_with_metadata_client(config, lambda meta: MetaCalls(meta, config.timings).read(ListBackups()))
-    is_paused = _run_with_metadata_client(
-        config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())
-    ).space.paused
-    # A cluster whose background work is paused after a restore may be a test restore, which must not write to the real
-    # cluster's backups.
-    for record in () if is_paused or is_marked_as_copy(config) else found.records:
-        if any(run and run.full for run in (record.good, record.running, record.failed)):
-            try:
-                with open_destination(record.destination, Path(config.home), config) as destination:
-                    if not any(destination.store.files("packs")):
-                        destination.choose_backup_run(None)  # raises an error if the backup's folder is on another host
-                    destination.write_previous_cluster_keys()
-            except (TrilithError, OSError) as error:
-                again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"
-                print_message(
-                    escape_for_terminal(
-                        f"warning: {error}; that backup needs the old copy of the key file until you run `{again}`"
-                    )
-                )
 
 
 async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -> int:

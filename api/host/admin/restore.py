@@ -24,7 +24,13 @@ from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
 from api.host.backup.metadata_rows import bucket_erasure_codings, bucket_usages, open_backup_rows
-from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch_folders
+from api.host.backup.opening import (
+    canonical_destination,
+    open_destination,
+    remove_abandoned_scratch_folders,
+    scratch_folder,
+)
+from api.host.backup.passwords import BackupSecrets, has_keys_of_run, key_file_for_backup_file, locked_backup_error
 from api.host.backup.verify import verify_run_content
 from api.host.backup.verify_metadata import (
     BackupContents,
@@ -86,7 +92,9 @@ from cluster.planner.model import Plan, Server
 from cluster.planner.plan import SMALL_RESERVE, plan_restore
 from cluster.text import human_bytes
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
-from metaraft.backup.backup_file import read_packed_host_settings
+from metaraft.backup.backup_file import read_packed_host_settings, read_wrapped_cluster_keys
+
+_KEYS_LOST = "so its keys and encrypted objects would be lost (--lose-encrypted accepts that)"
 
 
 class RestoredContent(NamedTuple):
@@ -114,7 +122,7 @@ class FullRestore:
     source: str
     folder: Path
     shape: ClusterOptions
-    key_file: Path | None
+    secrets: BackupSecrets
     credentials_file: Path | None
     run_name: str | None
     read: bool
@@ -191,14 +199,16 @@ class FullRestore:
         with (
             progress_meter() as progress,
             open_destination(
-                self.source, _nearest_existing_folder(self.folder), None, self.key_file, progress
+                self.source, _nearest_existing_folder(self.folder), None, self.secrets, progress
             ) as destination,
         ):
             run = destination.choose_backup_run(self.run_name)
+            if not (destination.has_key_of(run) or self.lose_encrypted) and has_keys_of_run(destination, run):
+                raise locked_backup_error(destination.name, self.secrets, _KEYS_LOST)
             self._require_free_space(run)
             with Lock(destination.store, exclusive=False).held(if_writable=True):
                 file, key_file, found = fetch_and_verify_metadata(destination, run)
-                require_decryptable_named_keys(found, self.key_file, may_lose=self.lose_encrypted)
+                require_decryptable_named_keys(found, self.secrets.key_file, may_lose=self.lose_encrypted)
                 self._verify_backup_content(destination, run, file)
             progress.start("creating the cluster", None)
             with remove_new_folders_on_failure(self.folder), hold_supervisor_lock(self.folder / RUN_NAME):
@@ -293,7 +303,7 @@ class FullRestore:
         """Copy the object data from the backup into the running cluster, and check the cluster afterwards."""
         run = restored_backup_run(self.folder)
         with progress_meter() as progress:
-            filled = restore_lost_chunks(config, self.source, self.key_file, progress)
+            filled = restore_lost_chunks(config, self.source, self.secrets, progress)
         report = run_with_admin(config, partial(check_consistency, repair=True))
         is_complete = not (report.objects_missing or (report.missing and report.untraced))
         default = ""
@@ -307,21 +317,28 @@ def restore_metadata_backup(
     path: Path,
     folder: Path,
     shape: ClusterOptions,
-    key_file: Path | None,
+    secrets: BackupSecrets,
     credentials_file: Path | None,
     *,
     lose_encrypted: bool,
 ) -> tuple[Config, BackupContents]:
     """Create a cluster from a metadata backup file.
 
-    Raises Refused: ClusterExists if the folder already contains a cluster, and NoClusterKey if the key file cannot
-    decrypt the encrypted objects. Raises Corrupt if the file is damaged.
+    Raises Refused: ClusterExists if the folder already contains a cluster, and NoClusterKey if `secrets` do not
+    give the cluster key. Raises Corrupt if the file is damaged.
     """
-    with remove_new_folders_on_failure(folder), hold_supervisor_lock(folder / RUN_NAME):
+    with (
+        remove_new_folders_on_failure(folder),
+        hold_supervisor_lock(folder / RUN_NAME),
+        scratch_folder(folder / RUN_NAME) as scratch,
+    ):
         if (folder / FILE_NAME).exists():
             raise Refused(
                 "ClusterExists", f"{folder} has a cluster already; a backup file can only be restored into a new folder"
             )
+        key_file = key_file_for_backup_file(path, secrets, scratch)
+        if key_file is None and not lose_encrypted and read_wrapped_cluster_keys(path):
+            raise locked_backup_error(path, secrets, _KEYS_LOST)
         found = verify_backup(path, key_file)
         require_decryptable_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)

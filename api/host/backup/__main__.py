@@ -6,16 +6,16 @@
 import sys
 from pathlib import Path
 
-from api.host.backup.add import add_backup_run, retry_backup_cleanup
+from api.host.backup.add import add_backup_run
 from api.host.backup.termination import interrupted_by_sigterm
+from api.host.backup.upkeep import repeat_upkeep
 from cluster.config import FILE_NAME, load
 from cluster.errors import TrilithError, suppress_refused
 from cluster.log import log_only_errors
 
 
 def main(folder: str, destination: str, keep: str) -> None:
-    """Make the scheduled backup if it is still due. Otherwise retry the cleanup after the last backup, if that
-    failed."""
+    """Make the scheduled backup if it is still due. Otherwise do the upkeep that is due."""
     log_only_errors()
     try:
         with interrupted_by_sigterm():
@@ -23,7 +23,7 @@ def main(folder: str, destination: str, keep: str) -> None:
             with suppress_refused("BackupNotDue"):
                 add_backup_run(config, destination, int(keep), scheduled=True)
                 return
-            retry_backup_cleanup(config, destination, int(keep))
+            repeat_upkeep(config, destination, int(keep))
     except (TrilithError, OSError, KeyboardInterrupt) as error:
         sys.stderr.write(str(error))
         sys.exit(1)

@@ -3,21 +3,17 @@
 * The cluster pauses garbage collection from before the metadata is saved until the last chunk has been read. The lock
   on the destination protects the chunks that are already there. Both are confirmed before the manifest is written.
 * A chunk that cannot be read is retried at the end. If it fails again, the manifest lists the affected objects.
-* A run also repairs the earlier runs (`api.host.backup.repair`). After the run comes the **upkeep**, which removes old
-  runs and extends the Object Lock retention.
-* In a bucket with a default retention, the extension keeps the files that a run shares with earlier runs locked for as
-  long as the run itself. Retention dates are rounded up to a multiple of one to seven days. Until the rounded date
-  changes, only the files that the last extension did not cover cost a request.
+* A run also repairs the earlier runs (`api.host.backup.repair`). After the run comes `api.host.backup.upkeep`.
+* Nothing but a lock is written before the metadata shows that no copy of this cluster uses the destination.
 """
 
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +24,7 @@ from msgspec.structs import replace
 from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
-from api.host.backup.catalog import ChunkCatalog, pack_name
+from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination, RunManifest, new_backup_run_name
 from api.host.backup.locks import Lock
@@ -42,22 +38,24 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
+from api.host.backup.passwords import NO_SECRETS, BackupSecrets, store_cluster_keys
 from api.host.backup.read_order import PackToRead, packs_in_drive_order, packs_in_id_order
-from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
+from api.host.backup.remove import RunRemovalResult, runs_to_prune
 from api.host.backup.repair import BackupScrubber
-from api.host.backup.stores import BucketStore
 from api.host.backup.streams import map_in_threads, pack_concurrency
-from api.host.backup.verify import report_backup_damage
+from api.host.backup.upkeep import Opener, prune_and_extend_retention, prune_runs
+from api.host.backup.writers import newest_own_run, read_history, require_sole_writer
 from api.operator.admin.action import Admin
 from api.operator.admin.chunk_files import read_chunk_from_any_disk
 from api.steward.backups import host_name
 from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS
-from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.errors import Refused, TrilithError
 from cluster.local.sudo import give_folder_to_owner, require_owner_can_access
 from cluster.process import minimize_memory_use, release_freed_memory
 from cluster.sealing import key_id
 from cluster.sorted_records import SortedRecords
+from metaraft.backup.backup_file import Manifest
 from metaraft.backup.runs import RecordedBackupRun, find_backup_record, run_recorded_backup, wait_for_other_backup
 from metaraft.backup.save import ProgressListener, save_backup
 from metaraft.protocol.commands.backups import (
@@ -67,14 +65,11 @@ from metaraft.protocol.commands.backups import (
     RecordBackupCleanupError,
     SetBackupSchedule,
 )
-from metaraft.protocol.locks import DAY_MS, Retention
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListedChunk
 
 _CONFIRM_INTERVAL_S = 30.0
 """The interval at which a backup run checks that the cluster has not cancelled it."""
-
-_RETENTION_FILE = "retention"
-_RETENTION_ROUNDING_DAYS_MAX = 7
 
 
 class BackupResult(msgspec.Struct):
@@ -82,7 +77,7 @@ class BackupResult(msgspec.Struct):
 
     `is_key_new` is true if no earlier run used the same cluster key. `removal` lists the old runs that were removed. If
     the cleanup after the run failed, `not_removed` is the reason. `damaged_runs` are the earlier runs that cannot be
-    restored in full.
+    restored in full. `has_keys` is false if the cluster has no backup password, so that a restore needs `cluster.key`.
     """
 
     destination: str
@@ -91,6 +86,7 @@ class BackupResult(msgspec.Struct):
     removal: RunRemovalResult | None = None
     not_removed: str = ""
     damaged_runs: list[str] = []
+    has_keys: bool = True
 
 
 def add_backup_run(
@@ -102,16 +98,17 @@ def add_backup_run(
     schedule: BackupSchedule | None = None,
     read: bool = False,
     force: bool = False,
-    key_file: Path | None = None,
+    takes_over: bool = False,
+    secrets: BackupSecrets = NO_SECRETS,
     progress: ProgressMeter | None = None,
 ) -> BackupResult:
     """Back up the running cluster to the destination `destination_text`, and then keep only the newest `keep` runs,
     unless `keep` is 0.
 
     A new `schedule` is set first, so that the backup contains it, and is undone if the run fails. With `read`, all
-    files of the destination are read back and verified. `force` skips `require_mounted_drive`. The errors of that
-    function and of `wait_for_other_backup`, `run_recorded_backup`, `open_destination`, `Lock`, `save_backup` and
-    `Destination` propagate.
+    files of the destination are read back and verified. `force` skips `require_mounted_drive`, and `takes_over` skips
+    `require_sole_writer`. The errors of these functions and of `wait_for_other_backup`, `run_recorded_backup`,
+    `open_destination`, `Lock`, `save_backup` and `Destination` propagate.
     """
     if pack_concurrency() == 1:
         minimize_memory_use()
@@ -126,71 +123,43 @@ def add_backup_run(
             _require_valid_destination(cluster, destination_text)
         with _mark_backup_running(cluster, name, scheduled=scheduled) as record:
             scratch = _check_drive_and_get_temp_folder(config, name, has_runs=has_runs, force=force)
-            opened = partial(open_destination, destination_text, scratch, config, key_file, progress)
+            opened = partial(open_destination, destination_text, scratch, config, secrets, progress)
             try:
                 with opened() as destination, _set_schedule_with_rollback(cluster, record, schedule, before.schedule):
-                    run, earlier = _write_run_under_lock(
-                        cluster, destination, record, before, read=read, scheduled=scheduled
+                    run, earlier, has_keys = _write_run_under_lock(
+                        cluster,
+                        destination,
+                        record,
+                        before,
+                        secrets.password,
+                        read=read,
+                        scheduled=scheduled,
+                        takes_over=takes_over,
                     )
             except (TrilithError, OSError) as error:
-                # The destination is full, so free space by removing the oldest backup run, which this run would have
-                # replaced.
                 if scheduled and keep and _is_destination_full(name, error):
-                    with suppress(TrilithError, OSError), opened() as destination:
-                        remove_backup_runs(
-                            destination, runs_to_prune(destination.list_runs({}), config.cluster_id, max(1, keep - 1))
-                        )
+                    _make_space(cluster, opened, keep)
                 raise
+            # After a restart, this server may be a clone. The original's next run must find the runs that it left.
+            if scheduled and keep and earlier and earlier[-1].metadata.term != run.metadata.term:
+                keep += 1
             leaving = runs_to_prune([*earlier, run], config.cluster_id, keep) if keep else []
             damaged = [one.name for one in earlier if not one.is_intact and one.name not in leaving]
             record.progress = replace(record.progress, repaired_files=run.mended_files, damaged_runs=len(damaged))
-        removal, failure = _prune_and_extend_retention(opened, config, keep)
+        removal, failure = prune_and_extend_retention(opened, config, run, keep)
         if failure:
             with suppress(TrilithError):  # safe to ignore: the failure is also returned to the caller
                 cluster.call(cluster.admin.meta.commit, RecordBackupCleanupError(name, failure))
     is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
-    return BackupResult(name, run, is_key_new, removal, failure, damaged)
+    return BackupResult(name, run, is_key_new, removal, failure, damaged, has_keys)
 
 
-def retry_backup_cleanup(config: Config, name: str, keep: int) -> None:
-    """Retry the removal of old runs and the extension of the retention, if they failed after the last backup run."""
-    with connect(replace(config, chunkd=())) as cluster:
-        record = cluster.call(find_backup_record, cluster.admin.meta, name)
-        if record.needs_cleanup_retry and (is_bucket_destination(name) or backup_root_folder(name).is_dir()):
-            _, failure = _prune_and_extend_retention(
-                partial(open_destination, name, scratch_parent_folder(config), config), config, keep
-            )
-            cluster.call(cluster.admin.meta.commit, RecordBackupCleanupError(name, failure))
-
-
-def _prune_and_extend_retention(
-    opened: Callable[[], AbstractContextManager[Destination]], config: Config, keep: int
-) -> tuple[RunRemovalResult | None, str]:
-    """Remove the old backup runs, and extend the Object Lock retention of the newest run.
-
-    Returns what was removed, and a description of the failures, which is empty if there were none.
-    """
-    removal, failures = None, []
-    if keep:
-        try:
-            with opened() as destination:
-                try:
-                    removal = remove_backup_runs(
-                        destination, runs_to_prune(destination.list_runs({}), config.cluster_id, keep)
-                    )
-                except Corrupt:  # damage in files that this backup run did not read back
-                    report_backup_damage(destination, config)
-                    raise
-        except (TrilithError, OSError) as error:
-            failures.append(f"the space of old backup runs was not freed: {error}")
-    try:
-        with opened() as destination:
-            extend_backup_retention(destination, config.cluster_id)
-    except (TrilithError, OSError) as error:
-        failures.append(
-            f"the Object Lock retention was not extended (this needs the permission s3:PutObjectRetention): {error}"
-        )
-    return removal, "; ".join(failures)
+def _make_space(cluster: BlockingClusterConnection, opened: Opener, keep: int) -> None:
+    """Remove the oldest run from a full destination, because the failed run would have replaced it."""
+    with suppress(TrilithError, OSError), opened() as destination:
+        records = cluster.call(cluster.admin.meta.read, ListBackups()).records
+        if newest := newest_own_run(destination, cluster.admin.config.cluster_id, records):
+            prune_runs(destination, newest, max(1, keep - 1))
 
 
 def _is_destination_full(name: str, error: TrilithError | OSError) -> bool:
@@ -230,11 +199,16 @@ def _write_run_under_lock(
     destination: Destination,
     record: RecordedBackupRun,
     before: BackupRecord,
+    password: str,
     *,
     read: bool,
     scheduled: bool,
-) -> tuple[RunManifest, list[RunManifest]]:
-    """Write one backup run to the destination, under its lock. Returns the new run and the earlier runs."""
+    takes_over: bool,
+) -> tuple[RunManifest, list[RunManifest], bool]:
+    """Write one backup run to the destination, under its lock.
+
+    Returns the new run, the earlier runs, and whether the destination has the cluster keys under a password.
+    """
     record.steps = lambda: destination.steps
     with Lock(destination.store, exclusive=False).held() as lock:
         repair = BackupScrubber(destination)
@@ -244,12 +218,21 @@ def _write_run_under_lock(
             if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
                 raise error
         read |= before.failed is not None and before.failed.code == "BackupDamaged" and not repair.damage_reports
-        run = _write_run_content(cluster, destination, record, repair, read=read)
+        name, file, admin = new_backup_run_name(), destination.scratch / "metadata", cluster.admin
+        state = save_backup(
+            admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination)
+        )
+        history = read_history(file, state)
+        if not takes_over:
+            require_sole_writer(destination, repair.runs, state, history)
+        # The keys are read after the metadata was saved, because a rotation may have encrypted its secrets again.
+        has_keys = store_cluster_keys(destination, admin.config, password)
+        run = replace(_write_run_content(cluster, destination, record, repair, name, state, read=read), history=history)
         cluster.call(record.confirm_chunks_protected_from_gc)
         lock.require_still_held()
         destination.write_run_manifest(run)
         repair.delete_handled_reports()
-    return run, repair.runs
+    return run, repair.runs, has_keys
 
 
 @contextmanager
@@ -332,14 +315,14 @@ def _write_run_content(
     destination: Destination,
     record: RecordedBackupRun,
     repair: BackupScrubber,
+    name: str,
+    manifest: Manifest,
     *,
     read: bool,
 ) -> RunManifest:
-    """Write the metadata, the chunks and the chunk list of a backup run, and return its manifest, which is not written
-    yet."""
-    name, file, admin = new_backup_run_name(), destination.scratch / "metadata", cluster.admin
-    destination.write_previous_cluster_keys()
-    manifest = save_backup(admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination))
+    """Write the saved metadata, the chunks and the chunk list of a backup run, and return the run's manifest, which is
+    not written yet."""
+    file, admin = destination.scratch / "metadata", cluster.admin
     catalog = ChunkCatalog(destination, writes=True)
     repair.scrub_packs(catalog, manifest.date_ms, everything=read)
     with open_backup_rows(file, destination.count_progress) as rows:
@@ -424,54 +407,3 @@ async def _wait_for_disks(admin: Admin) -> None:
         for state in admin.nodes.status():
             if node := admin.nodes.node(state.disk_id):
                 await node.wait_connected()
-
-
-class _RetentionRecord(msgspec.Struct):
-    """A record of the last extension of the Object Lock retention.
-
-    The files that `run` needs have this `retention` if they were written before `before_s`, by the store's clock.
-    """
-
-    run: str
-    retention: Retention
-    before_s: float
-
-
-def extend_backup_retention(destination: Destination, cluster_id: str) -> None:
-    """Extend the Object Lock retention of all files that a cluster's newest backup run needs.
-
-    The errors of `Destination` and `Lock` propagate.
-    """
-    if not isinstance(store := destination.store, BucketStore):
-        return
-    if not (runs := [run for run in destination.list_runs({}) if run.metadata.cluster_id == cluster_id]):
-        return
-    run = runs[-1]
-    file = next((one for one in store.files("runs") if one.name == f"runs/{run.name}"), None)
-    if file is None or (own := store.retention(file)) is None:
-        return
-    days = round((own.until_ms - 1000 * file.written_s) / DAY_MS)
-    step_ms = DAY_MS * max(1, min(_RETENTION_ROUNDING_DAYS_MAX, days // 4))
-    wanted = Retention(own.mode, -(-own.until_ms // step_ms) * step_ms)
-    with Lock(store, exclusive=False).held():
-        catalog = ChunkCatalog(destination)
-
-        def files_needed_by(one: RunManifest) -> set[str]:
-            packs = catalog.select_chunks(destination.chunk_ids(one)).entries_by_pack()
-            return {pack_name(entries[0].pack_id) for entries in packs} | {*catalog.index_files, *destination.key_files}
-
-        needed, covered, before_s = files_needed_by(run), set[str](), 0.0
-        with suppress(Corrupt, Refused, *UNDECODABLE):
-            last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_RetentionRecord)
-            if last.retention == wanted:
-                covered, before_s = files_needed_by(destination.read_run_manifest(last.run)), last.before_s
-        due = (
-            one.name
-            for one in chain.from_iterable(map(store.files, ("keys", "states", "packs", "index")))
-            if one.name in needed or one.name.startswith(f"states/{run.name}.")
-            if one.name not in covered or one.written_s >= before_s
-        )
-        destination.progress.start("extending the retention", None)
-        for _ in map_in_threads(partial(store.extend_retention, wanted), due):
-            pass
-        destination.write(_RETENTION_FILE, msgspec.json.encode(_RetentionRecord(run.name, wanted, file.written_s)))

@@ -74,7 +74,8 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
         raise backup_damaged_error("its checksum is wrong")
     if needed not in keys:
         raise Refused(
-            "NoClusterKey", f"it needs the cluster key {needed.hex()}; supply that key with --cluster-key-file"
+            "NoClusterKey",
+            f"it needs the cluster key {needed.hex()}; supply it with --password-file or --cluster-key-file",
         )
     try:
         return _cipher(keys[needed], salt).decrypt(_NONCE, blob[_HEAD_BYTES:], covered)

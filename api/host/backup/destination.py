@@ -30,6 +30,7 @@ from cluster.limits import MIB
 from cluster.sealing import ClusterKeys, PreviousKey, key_id
 from cluster.sorted_records import split_records
 from metaraft.backup.backup_file import Manifest, sort_backups
+from metaraft.raft.history import Landmark
 
 RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")
 
@@ -67,7 +68,7 @@ class RunManifest(msgspec.Struct, frozen=True, kw_only=True):
 
     The run has verified the files of earlier runs, by reading them back, up to the position `read_up_to`, and could not
     repair the `damaged_files` (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged.
-    `folder` is the cluster folder.
+    `folder` is the cluster folder. `history` tells the cluster from its copies (`api.host.backup.writers`).
     """
 
     name: str
@@ -85,6 +86,7 @@ class RunManifest(msgspec.Struct, frozen=True, kw_only=True):
     damaged_files: tuple[str, ...] = ()
     damage: str = ""
     folder: str = ""
+    history: tuple[Landmark, ...] = ()
 
     @property
     def is_intact(self) -> bool:
@@ -123,6 +125,7 @@ class Destination:
         self.lacks_key = False
         self.steps = 0
         self.key_files: set[str] = set()
+        self._unwrapped: dict[str, ClusterKeys] = {}
         self._read_previous_cluster_keys()
 
     def count_progress(self) -> None:
@@ -190,8 +193,28 @@ class Destination:
 
     # ---- keys
 
+    def use_cluster_keys(self, keys: ClusterKeys) -> None:
+        """Encrypt with these keys from now on."""
+        self.own_keys = keys
+        self._add_keys(keys)
+
+    def add_unwrapped_keys(self, cluster_id: str, keys: ClusterKeys) -> None:
+        """Add the keys of a cluster that a password has opened. The caller adds the newest keys first."""
+        self.own_keys = self.own_keys or keys
+        self._unwrapped.setdefault(cluster_id, keys)
+        self._add_keys(keys)
+
+    def has_key_of(self, run: RunManifest) -> bool:
+        """Return whether the cluster key that was current at the time of a run is known."""
+        return all(bytes.fromhex(one) in self.keys for one in run.cluster_keys[:1])
+
+    def _add_keys(self, keys: ClusterKeys) -> None:
+        if new := {key_id(key): key for key in keys.all if key_id(key) not in self.keys}:
+            self.keys |= new
+            self._read_previous_cluster_keys()
+
     def _read_previous_cluster_keys(self) -> None:
-        untried = {file.name for file in self.store.files("keys")}
+        untried = {file.name for file in self.store.files("keys")} - self.key_files
         while names := {name for name in untried if name.startswith(tuple(f"keys/{one.hex()}" for one in self.keys))}:
             untried -= names
             for name in names:
@@ -220,7 +243,7 @@ class Destination:
     def cluster_keys_for_run(self, run: RunManifest) -> ClusterKeys | None:
         """Return the given cluster keys, plus the previous keys that are needed to decrypt the secrets in a run's
         metadata."""
-        if (own := self.own_keys) is None:
+        if (own := self._unwrapped.get(run.metadata.cluster_id, self.own_keys)) is None:
             return None
         since = datetime.fromtimestamp(run.metadata.date_ms // 1000, UTC)
         needed = sorted(key for one, key in self.keys.items() if one.hex() in run.cluster_keys and key not in own.all)

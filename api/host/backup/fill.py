@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import batched, chain
-from pathlib import Path
 
 import msgspec
 import trio
@@ -23,6 +22,7 @@ from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
 from api.host.backup.opening import open_destination, scratch_parent_folder
+from api.host.backup.passwords import NO_SECRETS, BackupSecrets
 from api.host.backup.streams import map_in_threads
 from api.operator.admin.action import Admin
 from api.operator.admin.chunk_files import ChunkContent, encode_chunk_files, store_chunk_files
@@ -46,14 +46,14 @@ class RestoredChunks(msgspec.Struct):
 
 
 def restore_lost_chunks(
-    config: Config, source: str, key_file: Path | None = None, progress: ProgressMeter | None = None
+    config: Config, source: str, secrets: BackupSecrets = NO_SECRETS, progress: ProgressMeter | None = None
 ) -> RestoredChunks:
     """Restore the chunks that the running cluster has lost from the backup destination `source`.
 
     Raises Unavailable (TooFewDisks) if no disk accepts a chunk. The errors of `open_destination`, `Lock` and the
     metadata client propagate.
     """
-    with open_destination(source, scratch_parent_folder(config), config, key_file, progress) as destination:
+    with open_destination(source, scratch_parent_folder(config), config, secrets, progress) as destination:
         if not destination.list_runs({}):
             destination.choose_backup_run(None)  # raises the error that explains why there is no backup run
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:

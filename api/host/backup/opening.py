@@ -20,6 +20,7 @@ from api.core.events.registry import read_targets
 from api.core.events.targets import decrypt_target_destination
 from api.host.backup.connection import connect
 from api.host.backup.destination import Destination
+from api.host.backup.passwords import NO_SECRETS, BackupSecrets, locked_backup_error, unlock_destination
 from api.host.backup.stores import BackupStore, BucketStore, FolderStore
 from api.steward.replication.client import TargetClient
 from cluster.config import Config
@@ -81,10 +82,10 @@ def open_destination(
     text: str,
     parent: Path,
     config: Config | None = None,
-    key_file: Path | None = None,
+    secrets: BackupSecrets = NO_SECRETS,
     progress: ProgressMeter | None = None,
 ) -> Iterator[Destination]:
-    """Open a backup destination, with the cluster keys of `config` and of `key_file`.
+    """Open a backup destination, with the cluster keys of `config` and those that `secrets` give.
 
     The cluster must be running only if the destination is a target. The scratch folder is created in `parent`. Raises
     Refused (BadDestination, NoSuchTarget, NoClusterKey, NoKeys) if the destination is invalid or a key is missing. The
@@ -92,7 +93,7 @@ def open_destination(
     """
     name = canonical_destination(text)
     own_file = None if config is None else config.path(config.identity.cluster_key)
-    keys = [read_cluster_keys(file) for file in (own_file, readable_input_path(key_file)) if file is not None]
+    keys = [read_cluster_keys(file) for file in (own_file, readable_input_path(secrets.key_file)) if file is not None]
     with ExitStack() as stack:
         store: BackupStore = FolderStore(backup_root_folder(name))
         if is_bucket_destination(name):
@@ -100,7 +101,11 @@ def open_destination(
         else:
             require_owner_can_access(backup_root_folder(name))
         scratch = stack.enter_context(scratch_folder(parent))
-        yield Destination(name, store, scratch, *keys, progress=progress or ProgressMeter(None))
+        destination = Destination(name, store, scratch, *keys, progress=progress or ProgressMeter(None))
+        unlock_destination(destination, secrets)
+        if destination.is_encrypted and not destination.keys:
+            raise locked_backup_error(name, secrets, "which is encrypted")
+        yield destination
 
 
 def _open_bucket_store(name: str, config: Config | None, keys: list[ClusterKeys]) -> BucketStore:
@@ -119,12 +124,6 @@ def _open_bucket_store(name: str, config: Config | None, keys: list[ClusterKeys]
         if (target := targets.get(target_name)) is None:
             raise Refused("NoSuchTarget", f"there is no S3 target {target_name!r}; `trilith target add` adds one")
         login = decrypt_target_destination(target, Sealer(*keys[0].all))
-    elif not keys:
-        raise Refused(
-            "NoClusterKey",
-            "a backup in a bucket is encrypted; supply the cluster.key of the backed-up cluster with "
-            "--cluster-key-file",
-        )
     else:
         url = urlsplit(name)
         _, bucket, *prefix = url.path.split("/")

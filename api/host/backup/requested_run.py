@@ -17,6 +17,7 @@ from api.host.backup.opening import (
     scratch_parent_folder,
 )
 from api.operator.admin.schema import BackupOptions, BackupOutcome
+from api.steward.backup_password import NEEDS_KEY_FILE
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.takeover import enclosing_minio_folder
@@ -66,6 +67,8 @@ def _check_new_folder(config: Config, name: str) -> None:
 
 def _list_problems(added: BackupResult) -> list[str]:
     problems = [added.not_removed] if added.not_removed else []
+    if not added.has_keys:
+        problems.append(f"the run is saved, but {NEEDS_KEY_FILE}")
     if lost := added.run.lost.objects:
         problems.append(f"the run lacks {plural(lost, 'object')} that could not be read from any disk")
     if added.damaged_runs:
@@ -77,8 +80,4 @@ def _list_advice(config: Config, added: BackupResult) -> list[str]:
     notes, name = [], added.destination
     if not is_bucket_destination(name) and shares_file_system_with_cluster(config, backup_root_folder(name)):
         notes.append("the backup shares a drive with the cluster, and would be lost with that drive")
-    if added.is_key_new:
-        key = config.display_path(config.identity.cluster_key)
-        need = "nothing can" if is_bucket_destination(name) else "keys and encrypted objects cannot"
-        notes.append(f"keep a copy of `{key}` off site, and separate from the backup. Without it, {need} be restored")
     return notes

@@ -15,7 +15,6 @@ from api.host.backup.verify import RunVerification
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.restored import OldDisk
-from cluster.local.sudo import readable_input_path
 from cluster.sealing import Sealer
 from cluster.text import plural
 from metaraft.backup.backup_file import Manifest, read_manifest, verify_backup_file
@@ -91,12 +90,12 @@ def require_decryptable_named_keys(found: BackupContents, key_file: Path | None,
     if not lost:
         return
     names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
-    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks that key"
+    lack = "no secret that opens the backup was given" if key_file is None else f"{key_file} lacks that key"
     reason = f"the objects encrypted with the named keys {names} need {describe_needed_cluster_keys(lost)}, and {lack}"
     if not may_lose:
         advice = (
-            "supply the cluster.key from the time of this backup, or use --lose-encrypted to restore without them. "
-            "Nothing was restored"
+            "supply the password (--password-file) or the cluster.key (--cluster-key-file) from the time of this "
+            "backup, or use --lose-encrypted to restore without them. Nothing was restored"
         )
         raise Refused("NoClusterKey", f"{reason}; {advice}")
     print_message(f"lost: {reason}")
@@ -113,7 +112,7 @@ def print_lost_access_keys(lost: list[VerifiedAccessKey]) -> None:
         print_message(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json lists them")
     if lost:
         print_message(
-            "these access keys work again if you restore with the old cluster key (--cluster-key-file); "
+            "these access keys work again if you restore with --password-file or --cluster-key-file; "
             "otherwise replace them with `trilith key remove` and `trilith key add`"
         )
 
@@ -143,13 +142,6 @@ def fetch_and_verify_metadata(destination: Destination, run: RunManifest) -> tup
     if (keys := destination.cluster_keys_for_run(run)) is not None:
         write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
     return file, key_file, verify_backup(file, key_file, destination.progress)
-
-
-def key_file_decrypts_run(destination: Destination, run: RunManifest, key_file: Path) -> bool:
-    """Return whether `key_file` alone gives a restore the cluster key that was current at the time of the run."""
-    keys = read_cluster_keys(readable_input_path(key_file))
-    alone = Destination(destination.name, destination.store, destination.scratch, keys, progress=destination.progress)
-    return run.cluster_keys[0] in {one.hex() for one in alone.keys}
 
 
 def print_damage(verdict: RunVerification) -> None:

@@ -23,6 +23,7 @@ from api.host.backup.opening import (
     is_full_backup_destination,
     open_destination,
 )
+from api.host.backup.passwords import BackupSecrets, key_file_for_backup_file
 from api.host.backup.verify_metadata import BackupContents, require_decryptable_named_keys, verify_backup
 from api.host.owner import make_folder_writable_for_cluster
 from api.host.recovery import steps
@@ -88,6 +89,7 @@ class RecoveryOptions:
     force: bool
     plan: bool
     new_drives: tuple[str, ...] = ()
+    password: str = dataclasses.field(default="", repr=False)
 
     @property
     def rolls_back_to_backup(self) -> bool:
@@ -313,7 +315,8 @@ def _examine_surviving_files(
     found: SurvivingFiles, options: RecoveryOptions, given_key: Path | None, root: Path | None
 ) -> RecoveryFindings:
     work = found.folder / RECOVERY_FOLDER
-    with _open_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
+    given = BackupSecrets(given_key, options.password, tries_root=given_key is None, asks=not options.lose_encrypted)
+    with _open_backup(options.backup, work, given) as (backups, chunk_ids, key):
         print_message("looking for the metadata")
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_metadata_sources(found, options.owner)
@@ -381,23 +384,24 @@ def _cluster_options_with_ports(shape: ClusterOptions, options: RecoveryOptions)
 
 @contextmanager
 def _open_backup(
-    text: str | None, work: Path, key: Path | None
+    text: str | None, work: Path, given: BackupSecrets
 ) -> Iterator[tuple[list[Path], Iterable[bytes], Path | None]]:
     """Open a backup, and yield its metadata files, the ids of its chunks, and a file with the cluster keys.
 
-    A full backup also supplies the previous cluster keys that it needs.
+    The backup supplies the keys that its password opens, and the previous keys that it needs.
     """
+    key = given.key_file
     if text is None:
         yield [], (), key
     elif is_full_backup_destination(text):
-        with open_destination(text, work, key_file=key) as destination:
+        with open_destination(text, work, secrets=given) as destination:
             run = destination.choose_backup_run(None)
             destination.fetch_metadata(run, work / "backup")
             if (keys := destination.cluster_keys_for_run(run)) is not None:
                 write_cluster_keys(key := work / "backup.key", keys)
             yield [work / "backup"], destination.chunk_ids(run), key
     else:
-        yield [Path(text).resolve(strict=True)], (), key
+        yield [file := Path(text).resolve(strict=True)], (), key_file_for_backup_file(file, given, work)
 
 
 def _stop_old_processes(findings: RecoveryFindings) -> None:

@@ -163,7 +163,7 @@ def _require_disposable(
         raise Refused(
             "NewerState",
             "the primary may lack data of this site, so nothing was changed. To keep it, start without --standby and "
-            "run `trilith backup add FOLDER --full`. To discard it, add --discard-newer",
+            "run `trilith backup add FOLDER`. To discard it, add --discard-newer",
         )
     if loss:
         print_message(f"{loss}\nthat data is discarded")

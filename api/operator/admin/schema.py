@@ -173,10 +173,23 @@ class BackupDestination(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class BackupOptions(BackupDestination, frozen=True):
-    """The options `--every` and `--keep` of `trilith backup add --full`. If `keep` is 0, all runs are kept."""
+    """The options `--every` and `--keep` of `trilith backup add`. If `keep` is 0, all runs are kept."""
 
     every_s: Annotated[int, msgspec.Meta(ge=60, le=BACKUP_INTERVAL_S_MAX)] | None = None
     keep: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
+
+
+class NewBackupPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The password with which the backups store the cluster key."""
+
+    password: str
+
+
+class BackupPasswordFacts(msgspec.Struct, frozen=True):
+    """Which password opens the backups: the `backup` password or the `root` password. It is null if the owner has
+    chosen neither."""
+
+    source: Literal["backup", "root"] | None
 
 
 class BackupOutcome(msgspec.Struct, frozen=True):

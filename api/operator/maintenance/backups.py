@@ -22,14 +22,20 @@ from api.operator.admin.schema import (
     BackupLs,
     BackupOptions,
     BackupOutcome,
+    BackupPasswordFacts,
     Extracted,
     LatestBackup,
     LatestRestore,
     SavedRuns,
 )
 from api.runtime.workers.tasks import ScheduleBackup, run_task_in_subprocess
+from api.steward.backup_password import BackupPassword, encode_password_file
+from api.steward.host_sync.items import encode_contents
+from api.steward.host_sync.publishing import publish_items, update_host_files
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
+from cluster.host_files import BACKUP_PASSWORD
+from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.backups import BackupRecord, BackupSchedule, SetBackupSchedule
 from metaraft.protocol.queries.backups import ListBackups
 
@@ -91,6 +97,25 @@ async def change_schedule(admin: Admin, request: BackupOptions) -> None:
     schedule = BackupSchedule(request.every_s, request.keep) if request.every_s else None
     command = msgspec.json.encode(SetBackupSchedule(request.destination, schedule))
     await run_task_in_subprocess(admin.config, ScheduleBackup(msgspec.Raw(command)))
+
+
+def describe_password(config: Config) -> BackupPasswordFacts:
+    """Return which password opens the backups. Blocks; call it in a thread."""
+    password = BackupPassword.of_cluster(config)
+    return BackupPasswordFacts(password.source if password else None)
+
+
+async def change_password(config: Config, meta: Metadata, password: str) -> None:
+    """Set the backup password on all hosts. The stewards then store the cluster keys under it in the backups.
+
+    Raises Refused (BadSecret) if the password is not allowed, and the errors of `publish_items`.
+    """
+    content = await trio.to_thread.run_sync(encode_password_file, password)
+    try:
+        config, synced = await update_host_files(config, meta)
+        await publish_items(config, meta, synced, {BACKUP_PASSWORD: encode_contents([content])})
+    except OSError as error:
+        raise Unavailable("NotStored", f"the backup password cannot be stored: {error}") from error
 
 
 async def list_saved_runs(admin: Admin, lock: trio.Lock, request: BackupDestination) -> SavedRuns:

@@ -20,6 +20,7 @@ from api.operator.admin.schema import (
     BackupListing,
     BackupLs,
     BackupOptions,
+    BackupPasswordFacts,
     CheckOutcome,
     CheckRequest,
     DiskDrain,
@@ -33,6 +34,7 @@ from api.operator.admin.schema import (
     LatestBackup,
     LatestCheck,
     LatestRestore,
+    NewBackupPassword,
     SavedRuns,
     ScheduleList,
 )
@@ -47,7 +49,9 @@ from metaraft.protocol.client import MetaClient
 lazy from api.operator.admin.disks.requests import execute_disk_request
 lazy from api.operator.admin.requested_checks import latest_check, run_check
 lazy from api.operator.maintenance.backups import (
+    change_password,
     change_schedule,
+    describe_password,
     latest_backup,
     latest_restore,
     list_backup_run,
@@ -183,6 +187,23 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunn
         async with process_lock:
             await _reauthorize_request(admin, call)
             await change_schedule(admin, body)
+        return "", 204
+
+    @blueprint.get("/backups/password")
+    @described(action="trilith:ReadStatus", returns=BackupPasswordFacts)
+    async def get_backup_password() -> ResponseReturnValue:
+        """Return which password opens the backups."""
+        begin_request("trilith:GetBackupPassword")
+        return jsonify(await trio.to_thread.run_sync(describe_password, config)), NO_STORE
+
+    @blueprint.post("/backups/password")
+    @described(body=NewBackupPassword, status=204)
+    async def set_backup_password() -> ResponseReturnValue:
+        """Set the backup password. This needs the root key, because the password reveals all keys in a backup."""
+        begin_request("trilith:SetBackupPassword")
+        body = await read_body(NewBackupPassword, config.limits)
+        async with process_lock:
+            await change_password(config, admin.meta.client, body.password)
         return "", 204
 
     @blueprint.post("/backups/add")

@@ -3,12 +3,18 @@
 import re
 import time
 
+import trio
+
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
+from api.steward.backup_password import NEEDS_KEY_FILE, BackupPassword
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.host_files import BACKUP_PASSWORD_FILE
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.clock import TOLERANCE_MS
-from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
+from metaraft.protocol.commands.backups import SECOND_WRITER, BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import ListBackups
 
@@ -69,6 +75,9 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     report.add_metrics(_CLUSTER_METRICS, [facts])
     report.add_metrics(_DESTINATION_METRICS, facts, destination="destination")
     newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
+    full = [one.destination for one in found.records if one.schedule or (one.good and one.good.full)]
+    if full and not space.paused and await trio.to_thread.run_sync(_lacks_password, survey.config):
+        report.add("degraded", f"the backup to {full[0]} lacks its key: {NEEDS_KEY_FILE}", "backup", "password")
     for record in found.records:
         host = host_with_backup(survey, record.good)
         if (run := record.running) is not None:
@@ -82,6 +91,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             _report_failed_or_overdue_backup(record, newest, found.now_ms, host, report)
             if not _is_superseded(record, found.records):
                 _report_old_backup(record, now_ms, host, report)
+
+
+def _lacks_password(config: Config) -> bool:
+    try:
+        return BackupPassword.of_cluster(config) is None
+    except Refused:  # the subject of the keys reports an unreadable root key
+        return config.host_file(BACKUP_PASSWORD_FILE).exists()
 
 
 def host_with_backup(survey: StatusInputs, good: BackupRun | None) -> str | None:
@@ -117,11 +133,11 @@ def _report_last_successful_backup(
     severity: Severity = "degraded" if schedule else "advice"
     if run.outdated_ms:
         text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
-        report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
+        report.add("advice", text, "backup", "add", "NEW_FOLDER", since_ms=run.outdated_ms)
     if run.message:
         text = f"the maintenance of the backup in {destination} did not finish: {run.message}"
         keep = ("--keep", str(schedule.keep)) if schedule and schedule.keep else ()
-        report.add(severity, text, "backup", "add", destination, "--full", *keep, host=host, since_ms=run.ended_ms)
+        report.add(severity, text, "backup", "add", destination, *keep, host=host, since_ms=run.ended_ms)
     if repaired := run.progress.repaired_files:
         text = f"the last backup to {destination} repaired {plural(repaired, 'damaged file')}; its drive may be failing"
         report.add("advice", text, since_ms=run.ended_ms)
@@ -130,7 +146,7 @@ def _report_last_successful_backup(
         report.add("advice", text, "backup", "list", destination, host=host, since_ms=run.ended_ms)
     if lost := run.progress.lost_chunks:
         text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that could not be read from any disk"
-        report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
+        report.add(severity, text, "backup", "add", destination, host=host, since_ms=run.ended_ms)
 
 
 def _is_superseded(record: BackupRecord, records: tuple[BackupRecord, ...]) -> bool:
@@ -154,7 +170,7 @@ def _report_old_backup(record: BackupRecord, now_ms: int, host: str | None, repo
     good, schedule, destination = record.good, record.schedule, record.destination
     if good is None:
         return
-    command = () if record.running else ("backup", "add", destination if good.full else "NEW_FOLDER", "--full")
+    command = () if record.running else ("backup", "add", destination if good.full else "NEW_FOLDER")
     age_s = (now_ms - good.began_ms) // 1000
     if good.began_ms > now_ms + TOLERANCE_MS:
         text = f"the age of the last backup to {destination} is unknown: its date is in the future"
@@ -174,7 +190,7 @@ def _report_failed_or_overdue_backup(
     to which a full backup has succeeded before.
     """
     destination, failed, due_ms = record.destination, record.failed, record.due_ms
-    command = ("backup", "add", destination, "--full")
+    command = ("backup", "add", destination)
     if failed is not None and (due_ms is not None or failed.revision > newest):
         # A restart interrupts a backup. That must not degrade the state, or a rolling upgrade would have to wait for
         # the next complete backup.
@@ -185,7 +201,8 @@ def _report_failed_or_overdue_backup(
             is_harmless = failed.code == "Interrupted" and record.failures <= INTERRUPTIONS_TOLERATED and is_retried
         severity: Severity = "advice" if is_harmless else "degraded"
         text = f"the backup to {destination} has failed {plural(record.failures, 'time')}, last on {failed.host}"
-        has_command = failed.full and record.running is None
+        # The message for a second writer names a command for each of the two servers.
+        has_command = failed.full and record.running is None and failed.code != SECOND_WRITER
         report.add(
             severity,
             f"{text}: {failed.code}: {failed.message}",

@@ -32,7 +32,7 @@ from api.steward.host_sync.sharing import (
 from api.steward.host_sync.survey import SERVER_ROLES, collect_node_keys
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
-from cluster.host_files import CA_KEY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
+from cluster.host_files import BACKUP_PASSWORD, CA_KEY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
 from cluster.identity import NodeIdentity, file_version, has_ca_key
 from cluster.idle import process_idle_since
 from cluster.local.key_files import apis_with_outdated_keys
@@ -192,10 +192,12 @@ class HostSync:
             )
         elif CA_KEY not in items and has_ca_key(config.path(config.identity.tls)):
             files = await share_items(config, meta, recipient, {CA_KEY: read_shared_item(config, CA_KEY)})
-        elif (
-            MINIO_CONFIG not in {*items, *of_fork} and shared_item_files(config, MINIO_CONFIG)[0].exists()
-        ):  # share a MinIO configuration file that was created before the cluster had other hosts
-            files = await share_items(config, meta, recipient, {MINIO_CONFIG: read_shared_item(config, MINIO_CONFIG)})
+        elif early := [  # files that were created before the cluster had other hosts
+            name
+            for name in (MINIO_CONFIG, BACKUP_PASSWORD)
+            if name not in {*items, *of_fork} and shared_item_files(config, name)[0].exists()
+        ]:
+            files = await share_items(config, meta, recipient, {one: read_shared_item(config, one) for one in early})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share_items(config, meta, recipient, {})
         if deferred := await trio.to_thread.run_sync(unshared_local_changes, config, files):
@@ -216,7 +218,13 @@ class HostSync:
 def _must_match_on_all_hosts(config: Config, name: str) -> bool:
     """Return whether a shared item (a setting or a group of files) is expected to be equal on all hosts, even before
     any host has shared it."""
-    return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING_PREFIX + key for key in setting_keys(config)))
+    return name in (
+        ROOT_KEY,
+        CLUSTER_KEY,
+        MINIO_CONFIG,
+        BACKUP_PASSWORD,
+        *(SETTING_PREFIX + key for key in setting_keys(config)),
+    )
 
 
 def _nodes_with_foreign_keys_here(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:

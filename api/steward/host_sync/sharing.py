@@ -35,7 +35,7 @@ from api.steward.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import CA_KEY, CLUSTER_KEY
+from cluster.host_files import BACKUP_PASSWORD, CA_KEY, CLUSTER_KEY
 from cluster.linux import fcntl
 from cluster.local import public
 from cluster.node_keys.host_keys import reload_config
@@ -201,8 +201,9 @@ def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient)
         record = _read_applied_versions(config)
         applied = record.versions
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
-        if CA_KEY in items and CA_KEY not in new and not shared_item_files(config, CA_KEY)[0].exists():
-            new.append(CA_KEY)
+        # A release that does not know an item counts it as applied, but writes no file.
+        unwritten = {CA_KEY, BACKUP_PASSWORD} & items.keys() - {*new}
+        new += [name for name in unwritten if not shared_item_files(config, name)[0].exists()]
         # Apply all new settings in one step, since they may only be valid together.
         settings = [name for name in new if name.startswith(SETTING_PREFIX)]
         for names in filter(None, [*([name] for name in new if name not in settings), settings]):

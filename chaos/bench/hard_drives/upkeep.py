@@ -20,6 +20,7 @@ from chaos.bench.hard_drives.rig import Rig, Setup, running_rig
 from chaos.bench.hard_drives.rows import Stock, fill
 from chaos.bench.large.build import build_cluster
 from chaos.bench.minio.stores import BUCKET, TRILITH
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.harness.memory_groups import evict_file_from_page_cache, memory_group
 from chaos.harness.programs import run_program
 from cluster.config import FILE_NAME, load
@@ -112,8 +113,9 @@ def _measure_scrub_of_open_disk(rig: Rig, disk: Path) -> DriveWork:
 async def _measure_full_backup(stock: Stock, folder: Path, setup: Setup) -> UpkeepCost:
     async with running_rig(TRILITH, folder, setup) as rig:
         await fill(rig, stock)
-        arguments = "backup", "add", folder / "backup", "--full", "--force", f"--dir={rig.drives[0].folder}"
-        work = _measure_cold_command(rig, "env", f"HOME={folder}", *TRILITH, *arguments)
+        arguments = "backup", "add", folder / "backup", "--force", f"--dir={rig.drives[0].folder}"
+        variables = f"HOME={folder}", *map("=".join, BACKUP_PASSWORD_ENV.items())
+        work = _measure_cold_command(rig, "env", *variables, *TRILITH, *arguments)
     return _beside_sequential_read(work, stock.size * stock.count)
 
 

@@ -17,7 +17,7 @@ from chaos.bench.large.build import has_old_timestamp, object_content, object_ke
 from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import TargetBucket
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chaos.harness.local_cluster import NO_USER_STATE_ENV
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, NO_USER_STATE_ENV
 from chaos.harness.memory_groups import evict_file_from_page_cache, memory_limited_cgroup
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
@@ -133,7 +133,7 @@ class LargeCluster:
     async def run_command(self, *arguments: str | Path) -> None:
         """Run a `trilith` command on this cluster. Raises RuntimeError if the command fails."""
         line = [*self._cgroup_wrappers[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
-        variables = os.environ | NO_USER_STATE_ENV | {"TRILITH_DIR": str(self.roles.folder)}
+        variables = os.environ | NO_USER_STATE_ENV | {"TRILITH_DIR": str(self.roles.folder)} | BACKUP_PASSWORD_ENV
         if "--endpoint" in arguments:
             access = self.roles.access()
             variables |= {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}

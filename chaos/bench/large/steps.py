@@ -53,7 +53,7 @@ async def _replace_member(site: LargeCluster) -> int:
 
 async def _save_backup(site: LargeCluster) -> int:
     (file := site.roles.folder / _BACKUP).unlink(missing_ok=True)
-    await site.run_command("backup", "add", file)
+    await site.run_command("backup", "add", file, "--metadata-only")
     return site.objects
 
 

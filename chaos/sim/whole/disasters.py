@@ -31,7 +31,7 @@ def backup(cluster: Cluster) -> None:
     server = cluster.servers[0]
     drive, key = cluster.new_drive(server.host, "usb"), _save_cluster_key(cluster)
     saved = drive.folder / "saved"
-    _run_trilith(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
+    _run_trilith(cluster, "backup", "add", saved, "--dir", server.folder)
     if WORLD.random.random() < 0.5:
         _restore_objects_and_repair_backup(cluster, saved)
     _power_off_and_boot_first_host(cluster)
@@ -46,7 +46,7 @@ def restore_onto_other_drives(cluster: Cluster) -> None:
     on them."""
     server, saved = cluster.servers[0], cluster.new_drive(cluster.servers[0].host, "usb").folder / "saved"
     key, options = _save_cluster_key(cluster), server.command[-1:]
-    _run_trilith(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
+    _run_trilith(cluster, "backup", "add", saved, "--dir", server.folder)
     _power_off_and_boot_first_host(cluster)
     for lost in server.drives:
         cluster.erase(lost)
@@ -76,7 +76,7 @@ def _restore_objects_and_repair_backup(cluster: Cluster, saved: Path) -> None:
         cluster.transcript.record(f"a bit flips in {rotten} at offset {at}")
         os.pwrite(opened.fileno(), bytes([os.pread(opened.fileno(), 1, at)[0] ^ 1]), at)
         os.fsync(opened.fileno())
-    _run_trilith(cluster, "backup", "add", saved, "--full", "--read", "--keep=1", own)
+    _run_trilith(cluster, "backup", "add", saved, "--read", "--keep=1", own)
 
 
 def recovery(cluster: Cluster) -> None:

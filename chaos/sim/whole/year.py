@@ -210,7 +210,7 @@ class Year:
         for number in range(30):
             await self._request("PUT", f"/photos/{number}", self._rng.randbytes(5 * KIB))
         here = "--dir", self._cluster.directory
-        await self._run("backup", "add", self._backups, "--full", "--every=20h", "--keep=2", *here)
+        await self._run("backup", "add", self._backups, "--every=20h", "--keep=2", *here)
         await self._run("bucket", "set", "photos", "--snapshot-every=1d", "--keep=2", *here)
 
     async def _write(self) -> None:

@@ -27,6 +27,9 @@ BACKUP_REPORT_TIMEOUT_MS = 300_000
 """How long a backup run may go without a progress report, on the metadata's clock (state time), before it counts as
 abandoned. The value is longer than a restart of all members."""
 
+SECOND_WRITER = "SecondWriter"
+"""The error code of a run that was refused because a copy of the cluster writes to the same destination."""
+
 RETRY_MS = 60_000
 RETRY_MS_MAX = 3_600_000
 """The maximum backoff after a scheduled backup has failed. The backoff starts at `RETRY_MS` and doubles with each

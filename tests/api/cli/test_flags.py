@@ -68,7 +68,7 @@ MEANINGS = """
 --overwrite           | replace objects at the destination              | backup mv replication
 --origin              | where the other site reaches this cluster       | edge standby
 --partial-name        | also keys that only begin with the name         | *
---password-file       | the secret for signing in at a target           | notification target
+--password-file       | the password of a target or a backup            | backup notification recover target
 --permissions         | what it may do in a --bucket                    | group key user
 --plan                | print what would happen, and change nothing     | *
 --port                | the number of the object port                   | backup edge init recover up
@@ -108,10 +108,10 @@ WITHOUT_JSON = {
     "prints a file in the format of another program": """service, completion, man, openapi, report, metrics alerts,
         metrics dashboard, metrics scrape-config""",
     "only acts, and its exit code is the result": """init, down, login, profile remove, profile use, key rotate-root,
-        class add, class set, class remove, backup unschedule, settings set, settings remove, certificate set,
-        certificate renew, alert test, cluster-key add, cluster-key remove, cluster-key rotate, process restart,
-        process stop, process start, process cert, member add, member remove, member move-leader, member replace,
-        member prepare""",
+        class add, class set, class remove, backup password, backup unschedule, settings set, settings remove,
+        certificate set, certificate renew, alert test, cluster-key add, cluster-key remove, cluster-key rotate,
+        process restart, process stop, process start, process cert, member add, member remove, member move-leader,
+        member replace, member prepare""",
 }
 
 

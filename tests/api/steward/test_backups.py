@@ -10,11 +10,11 @@ from api.cli.main import main
 from api.steward import backups
 from cluster.config import FILE_NAME, dump
 from cluster.host_files import BACKUP_FOLDER
-from cluster.identity import write_cluster_keys
+from cluster.identity import Credentials, write_cluster_keys, write_credentials
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun
 from tests.api.operator.status.watched import watched
-from tests.api.whole_cluster import CLUSTER_KEY
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
 from tests.polling import until
 
 
@@ -49,10 +49,10 @@ async def test_a_schedule_keeps_its_runs_moves_on_and_writes_into_no_mount_point
         config = w.cluster.config
         config.path(FILE_NAME).write_text(dump(config))
         write_cluster_keys(config.path(config.identity.cluster_key), ClusterKeys(CLUSTER_KEY))
-        await backup("add", tmp_path / "file")
+        write_credentials(config.path(config.identity.credentials), Credentials(ACCESS, SECRET))
+        await backup("add", tmp_path / "file", "--metadata-only")
         assert "backup: only metadata" in (await w.status())[1]
-        await backup("add", mount, "--every", "1s", code=2)
-        await backup("add", mount, "--full", "--every", "1s", "--keep", "1")
+        await backup("add", mount, "--every", "1s", "--keep", "1")
         first = runs()
 
         mount.rename(drive)

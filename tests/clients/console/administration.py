@@ -49,8 +49,13 @@ def back_up(visitor: Visitor, folder: str) -> None:
     visitor.audit()
     page.locator("[name=place]").fill(f"{folder}/")
     visitor.finish("New backup", "Start the backup")
-    for text in ("every day, keeping the newest 7 runs", "Keep a copy of", "shares a drive with the cluster"):
+    for text in ("every day, keeping the newest 7 runs", "shares a drive with the cluster", "the root password"):
         visitor.see(text)
+    visitor.press("Set a backup password")
+    for name in ("password", "again"):
+        page.locator(f"[name={name}]").fill("chosen-in-the-console")
+    visitor.finish("Backup password", "Save")
+    visitor.see("and the backup password")
     page.get_by_text("Runs", exact=True).click()
     runs = page.get_by_role("link", name="Browse and restore")
     runs.first.wait_for()

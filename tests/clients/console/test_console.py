@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from chaos.bench.listings import create_filled_bucket
+from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.harness.processes import ClusterProcesses
 from tests.api.host.backup.site import running_site
 from tests.api.served_cluster import served
@@ -108,8 +109,8 @@ def test_the_pictures_of_the_manual_can_be_taken(tmp_path) -> None:
                 server.run("join", token, folder, *layout)
         first.wait_ok()
         keys = dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), first.root_key(), strict=True))
-        back_up = [*TRILITH, "backup", "add", "/mnt/backup", "--full", "--every=1d", "--keep=7", "--dir", folder]
+        back_up = [*TRILITH, "backup", "add", "/mnt/backup", "--every=1d", "--keep=7", "--dir", folder]
         line = [python, HERE / "pictures.py", "http://127.0.0.1:9001", pictures, *back_up]
-        with first.popen(line, env=os.environ | keys) as browser:
+        with first.popen(line, env=os.environ | keys | BACKUP_PASSWORD_ENV) as browser:
             assert browser.wait() == 0
     assert sorted(os.listdir(pictures)) == sorted(os.listdir(HERE.parents[2] / "docs/images"))

@@ -242,7 +242,7 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
         for name in ("file", "kept"):
             command = [sys.executable, "-P", "-m", "api.cli.main", "backup", "add", str(tmp_path / name)]
             done = await trio.run_process(
-                [*command, "--force", "--dir", members.config.base],
+                [*command, "--metadata-only", "--force", "--dir", members.config.base],
                 capture_stderr=True,
                 check=False,
                 preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (8000, 8000)),

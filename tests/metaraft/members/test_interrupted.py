@@ -18,7 +18,7 @@ from tests.polling import TIMEOUT_S
 @pytest.mark.parametrize(
     "command",
     [
-        ["backup", "add", "file"],
+        ["backup", "add", "file", "--metadata-only"],
         ["member", "replace", "meta-3"],
         ["level"],
     ],

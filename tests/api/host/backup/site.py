@@ -12,6 +12,7 @@ from api.host.backup.add import add_backup_run
 from api.host.backup.opening import open_destination
 from api.operator.admin.action import connect_to_cluster
 from cluster.config import FILE_NAME, dump
+from cluster.identity import Credentials, write_credentials
 from cluster.local.restored import RestoreRecord, SnapshotInfo, write_restore_record
 from metaraft.backup.restore import restore_member_from_backup
 from metaraft.backup.runs import find_backup_record
@@ -19,7 +20,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from tests.api import whole_cluster
 from tests.api.cli.served import invoke
-from tests.api.whole_cluster import running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.replicas import replicas_below
 
 
@@ -43,6 +44,7 @@ class BackedUpCluster:
         self.base = Path(self.config.base)
         (self.base / FILE_NAME).write_text(dump(self.config))
         cluster.write_key()
+        write_credentials(self.base / "credentials.json", Credentials(ACCESS, SECRET))
 
     async def put(self, *keys):
         for key in keys:

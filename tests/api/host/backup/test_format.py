@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from api.host.backup import blobs
 from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.opening import canonical_destination, open_destination
+from api.host.backup.passwords import BackupSecrets
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster import sorted_records
 from cluster.errors import Corrupt, Refused
@@ -95,7 +96,7 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
         archive.extractall(tmp_path, filter="data")
     key = tmp_path / "cluster.key"
     assert "every byte" in invoke("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
-    with open_destination(str(tmp_path / name), tmp_path, key_file=key) as destination:
+    with open_destination(str(tmp_path / name), tmp_path, secrets=BackupSecrets(key)) as destination:
         catalog, run = ChunkCatalog(destination), destination.choose_backup_run(None)
         packs = catalog.select_chunks(destination.chunk_ids(run)).entries_by_pack()
         assert {one.data for entries in packs for one in catalog.read_chunks(entries)} == chunks

@@ -21,6 +21,7 @@ from api.host.backup import version_writer
 from api.host.backup.metadata_rows import open_backup_rows
 from api.host.backup.objects import open_backup_run
 from api.host.backup.opening import open_destination
+from api.host.backup.passwords import BackupSecrets
 from api.host.backup.to_bucket import plan_key_restore
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted
 from cluster.errors import Refused
@@ -363,7 +364,7 @@ def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
     backup = tmp_path / "4"
     assert "compressed" in json.loads(invoke("backup", "ls", backup, "--json").stdout)["buckets"]
     with (
-        open_destination(str(backup), tmp_path, key_file=backup / "cluster.key") as destination,
+        open_destination(str(backup), tmp_path, secrets=BackupSecrets(backup / "cluster.key")) as destination,
         open_backup_run(destination, None) as saved,
     ):
         destination.fetch_metadata(saved.run, tmp_path / "metadata")

@@ -11,6 +11,7 @@ from api.host.backup.blobs import OVERHEAD_BYTES
 from api.host.backup.catalog import PACK_CHUNKS_MAX, ChunkCatalog
 from api.host.backup.destination import Destination
 from api.host.backup.opening import open_destination
+from api.host.backup.passwords import BackupSecrets
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.limits import GIB
 from metaraft.protocol.model import ChunkRef, Part, Parts, Version
@@ -70,7 +71,7 @@ async def test_one_object_comes_without_the_content_of_others(tmp_path, monkeypa
         async with running_site(place) as site:
             await site.add()
             shutil.copy(site.base / "cluster.key", key)
-        with open_destination(place, tmp_path, key_file=key) as destination:
+        with open_destination(place, tmp_path, secrets=BackupSecrets(key)) as destination:
             run = add_objects(destination)
         monkeypatch.setattr(Destination, "fetch_file_range", record_fetch)
         await blocking(invoke, "backup", "get", place, "default/files/777", tmp_path / "out", "--cluster-key-file", key)

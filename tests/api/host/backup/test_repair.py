@@ -16,6 +16,7 @@ from api.host.backup.fill import restore_lost_chunks
 from api.host.backup.metadata_rows import referenced_chunks
 from api.host.backup.opening import open_destination
 from api.host.backup.stores import FolderStore
+from api.host.backup.upkeep import repeat_upkeep
 from api.protocols.s3.formats.locks import write_configuration
 from cluster.errors import Refused, Unavailable
 from cluster.identity import write_cluster_keys
@@ -214,7 +215,7 @@ async def test_a_schedule_sends_everything_again_if_the_key_of_the_earlier_runs_
             added = await scheduled_run(site, keep=1)
             assert (added.run.sent_chunks, "needs the cluster key" in added.not_removed) == (1, True)
             await site.command("backup", "remove", url, first, "--yes")
-            await blocking(add.retry_backup_cleanup, site.config, url, 1)
+            await blocking(repeat_upkeep, site.config, url, 1)
             assert not (await site.record()).needs_cleanup_retry
             await site.command("backup", "verify", url, "--read")
 

@@ -95,7 +95,7 @@ async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_pat
             assert "verified" in (await blocking(invoke, *verify, site.base / "cluster.key", *cluster)).stdout
         key = AccessKey("ANNKEY", "ann", Sealer(CLUSTER_KEY).seal("secret", "ANNKEY"))
         await site.commit(AddUser(User("ann", "ann-id", "", ""), key))
-        await site.command("backup", "add", file := tmp_path / "metadata.snapshot")
+        await site.command("backup", "add", file := tmp_path / "metadata.snapshot", "--metadata-only")
         verify = "backup", "verify", file, "--cluster-key-file"
         assert "decrypts no access key" in (await blocking(invoke, *verify, wrong, code=8)).stderr
         await blocking(invoke, *verify, site.base / "cluster.key")
@@ -115,7 +115,7 @@ async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack
         assert second.run.name in (await site.command("backup", "list", tmp_path)).stdout
         await site.command("backup", "remove", tmp_path, second.run.name, code=1)  # not confirmed
         await site.command("backup", "remove", tmp_path, second.run.name, "--yes")
-        assert site.files("") == []
+        assert site.files("") == site.files("passwords")
         assert not any(record.good for record in (await ask(site, ListBackups())).records)
 
 
@@ -128,7 +128,7 @@ async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_
         await site.put("lost", "other")
         await site.lose("lost")
         await site.lose("saved")
-        done = await site.command("backup", "add", tmp_path, "--full", "--keep=1", "--json", code=8)
+        done = await site.command("backup", "add", tmp_path, "--keep=1", "--json", code=8)
         assert [one["key"] for one in json.loads(done.stdout)["run"]["lost"]["named"]] == ["lost"]
         assert len(site.files("runs")) == 2
         said = (await site.command("check", code=8)).stderr
@@ -142,11 +142,12 @@ async def test_damage_is_named_before_anything_is_created_and_a_later_run_repair
     async with running_site(tmp_path / "backup") as site:
         await site.put("a")
         await site.add()
+        key = f"--cluster-key-file={site.base}/cluster.key"
         for file in (*site.files("packs"), *site.files("states"), *site.files("runs")):
             intact, is_pack = file.read_bytes(), "packs" in file.parts
             for damage in (lambda one: flip(one, 40), lambda one: one.write_bytes(b"")):
                 damage(file)
-                done = await blocking(invoke, "backup", "restore", site.folder, tmp_path / "new", code=7)
+                done = await blocking(invoke, "backup", "restore", site.folder, tmp_path / "new", key, code=7)
                 assert ("lost: default/a" if is_pack else file.name) in done.stderr
                 assert [*tmp_path.iterdir()] == [site.folder]
             file.write_bytes(intact)
@@ -250,7 +251,7 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
             await site.put("a")
             await site.add()
             write_cluster_keys(site.base / "cluster.key", ClusterKeys(newer))
-            assert "NoClusterKey" in (await site.command("backup", "add", url, "--full", code=1)).stderr
+            assert "NoClusterKey" in (await site.command("backup", "add", url, code=1)).stderr
             rotated = ClusterKeys(newer, None, (PreviousKey(CLUSTER_KEY, datetime(2020, 1, 1, tzinfo=UTC)),))
             write_cluster_keys(site.base / "cluster.key", rotated)
             await site.command("cluster-key", "remove")
@@ -264,7 +265,7 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
                 return [client.call("GET", f"/default/{key}").body() for key in keys]
 
         files = await blocking(stored)
-        assert len(files) == 7
+        assert len(files) == 11
         for secret in (body_of("a")[:20], b"test-cluster", CLUSTER_KEY, newer):
             assert not any(secret in file for file in files)
 

@@ -67,7 +67,6 @@ async def test_a_requested_backup_runs_in_its_own_process_and_is_listed_and_unsc
             10_000,
             [],
         )
-        assert "cluster.key" in outcome["notes"][-1]
         assert (await site.record()).schedule.keep == 2
         ann = await root.add_user("ann", MANAGER)
         assert (await ann.operate("POST", "/backups/schedules", body)).status == 204

@@ -432,7 +432,7 @@ async def record_backup(w, progress, *, full=True, **end):
 @breaks("backups", "the backup to /mnt/b has failed 2 times, last on host: NoRoom", "backup add /mnt/b", is_dated=True)
 async def a_scheduled_backup_fails(_patch):
     async with watched() as w:
-        await w.shows("ok", 0, "backup: no full backup; `trilith backup add FOLDER --full")
+        await w.shows("ok", 0, "backup: no full backup; `trilith backup add FOLDER")
         await record_backup(w, BackupProgress(1, 4))
         await w.shows("ok", 0, "backup: none yet, in /mnt/b; running, 25 % done")
         await record_backup(w, BackupProgress(), ended=True)
@@ -444,7 +444,7 @@ async def a_scheduled_backup_fails(_patch):
         yield w
 
 
-@breaks("backups", "did not finish: busy", "backup add /mnt/b --full --keep 3", is_dated=True)
+@breaks("backups", "did not finish: busy", "backup add /mnt/b --keep 3", is_dated=True)
 async def old_runs_stay(_patch):
     async with watched() as w:
         await record_backup(w, BackupProgress(repaired_files=2, damaged_runs=1), ended=True)
@@ -454,7 +454,7 @@ async def old_runs_stay(_patch):
         yield w
 
 
-@breaks("backups", "the scheduled backup to /mnt/b is", "backup add /mnt/b --full", is_dated=True)
+@breaks("backups", "the scheduled backup to /mnt/b is", "backup add /mnt/b", is_dated=True)
 async def no_host_starts_a_scheduled_backup(patch):
     patch.setattr(backups, "LATE_S", 0)
     async with watched() as w:
@@ -462,7 +462,7 @@ async def no_host_starts_a_scheduled_backup(patch):
         yield w
 
 
-@breaks("backups", "lacks 2 chunks", "backup add /mnt/b --full", is_dated=True)
+@breaks("backups", "lacks 2 chunks", "backup add /mnt/b", is_dated=True)
 async def a_backup_lacks_chunks(_patch):
     async with watched() as w:
         await record_backup(w, BackupProgress(lost_chunks=2), ended=True)

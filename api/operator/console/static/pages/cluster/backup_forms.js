@@ -1,4 +1,4 @@
-// The dialogs that start a backup to a new destination, and that change the schedule of a destination.
+// The dialogs that start a backup to a new destination, change the schedule of a destination, and set the backup password.
 
 import { html, useState } from "../../vendor/preact.js";
 import { callApi, hasPermission, postLongRunning } from "../../parts/api.js";
@@ -10,6 +10,7 @@ import { routeUrl } from "../../parts/route.js";
 
 export const ADD_PATH = "/operator/backups/add";
 export const SCHEDULES_PATH = "/operator/backups/schedules";
+export const PASSWORD_PATH = "/operator/backups/password";
 
 const INTERVALS = new Map([[3600, "hour"], [21600, "6 hours"], [86400, "day"], [604800, "week"]]);
 
@@ -35,12 +36,31 @@ const DAILY = { every_s: 86400, keep: 7 };
 
 const scheduleOf = (form) => ({ every_s: Number(form.get("every")) || null, keep: Number(form.get("keep")) });
 
-export function NewBackup({ session, onChange, onClose }) {
+const PasswordFields = () => html`
+  <label class="spaced">Backup password<input name="password" type="password" required minlength="8" autocomplete="new-password" />
+    <small>A restore needs the backup and this password. Keep it outside this server.</small></label>
+  <label>Repeat the password<input name="again" type="password" required autocomplete="new-password" /></label>
+`;
+
+async function savePassword(form) {
+  if (form.get("password") !== form.get("again")) throw new Error("The two passwords differ.");
+  await callApi("POST", PASSWORD_PATH, { password: form.get("password") });
+}
+
+export const PasswordDialog = ({ onChange, onClose }) => html`
+  <${FormDialog} title="Backup password" action="Save" onClose=${onClose}
+    onSubmit=${(form) => savePassword(form).then(onChange).then(() => notify("The backup password is set. It also opens the earlier runs."))}>
+    <${PasswordFields} />
+  <//>
+`;
+
+export function NewBackup({ session, asksPassword, onChange, onClose }) {
   const [isFolder, setFolder] = useState(session.root);
   const { data: targets } = useLoaded(async (signal) => hasPermission(session, "ReadTargets")
     && (await callApi("GET", "/operator/targets", undefined, { signal })).targets.filter(({ kind }) => kind === "s3"), []);
   async function start(form) {
     const place = form.get("place").trim().replace(/(.)\/+$/, "$1");
+    if (form.has("password")) await savePassword(form);
     await postLongRunning(ADD_PATH, { destination: isFolder ? place : `target:${place}`, ...scheduleOf(form) }).finally(onChange);
     notify("The backup has started.");
   }
@@ -51,7 +71,7 @@ export function NewBackup({ session, onChange, onClose }) {
         <label><input type="radio" name="kind" checked=${isFolder} disabled=${!session.root} onChange=${() => setFolder(true)} />
           <span>A folder on the server<small>${session.root ? "On a drive or a share that the cluster does not use. The backup is not encrypted." : "A new folder needs the root key."}</small></span></label>
         <label><input type="radio" name="kind" checked=${!isFolder} onChange=${() => setFolder(false)} />
-          <span>A bucket in another S3 store<small>The backup is encrypted with the cluster key.</small></span></label>
+          <span>A bucket in another S3 store<small>The backup is encrypted.</small></span></label>
       </fieldset>
       ${isFolder ? html`
         <label key="folder">Folder<input name="place" required pattern="/.*" title="A path that begins with /" placeholder="/mnt/backup" spellcheck="false" autocapitalize="off" />
@@ -62,6 +82,7 @@ export function NewBackup({ session, onChange, onClose }) {
         <datalist id="targets">${(targets || []).map(({ name }) => html`<option value=${name} />`)}</datalist>
       `}
       <${ScheduleFields} schedule=${DAILY} />
+      ${asksPassword && html`<${PasswordFields} />`}
       <p class="muted spaced">The first run starts immediately, and continues if you close the console.</p>
     <//>
   `;

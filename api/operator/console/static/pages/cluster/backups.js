@@ -7,7 +7,7 @@ import { duration, formatSize, fullTime, plural, relativeTime, toSentence } from
 import { Icon } from "../../parts/icons.js";
 import { notify, notifyError } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
-import { ADD_PATH, NewBackup, SCHEDULES_PATH, ScheduleDialog, describeInterval } from "./backup_forms.js";
+import { ADD_PATH, NewBackup, PASSWORD_PATH, PasswordDialog, SCHEDULES_PATH, ScheduleDialog, describeInterval } from "./backup_forms.js";
 
 const POLL_MS = 3000;
 
@@ -128,14 +128,26 @@ function Destination({ backup, schedule, latest, paused, session, onChange }) {
   `;
 }
 
+// Says which password a restore needs. `source` is "backup", "root", or null if there is none.
+function Password({ source, session, onChange }) {
+  const [isSetting, setSetting] = useState(false);
+  return html`
+    <div class="card inline">
+      <span>${source ? `A restore needs a backup and the ${source} password.` : html`<${Badge} kind="warn">No backup password<//> A restore needs one, and only the root key can set it.`}</span>
+      ${session.root && html`<button class="secondary" onClick=${() => setSetting(true)}>${source === "backup" ? "Change the password" : "Set a backup password"}</button>`}
+      ${isSetting && html`<${PasswordDialog} onChange=${onChange} onClose=${() => setSetting(false)} />`}
+    </div>
+  `;
+}
+
 export function Backups({ status, session }) {
   const [isAdding, setAdding] = useState(false);
   const mayManage = hasPermission(session, "ManageBackups");
   const loaded = useLoaded(async (signal) => {
-    const [{ schedules }, latest] = await Promise.all([SCHEDULES_PATH, mayManage && ADD_PATH].map((path) => path && callApi("GET", path, undefined, { signal })));
-    return { schedules, latest: latest?.request ? latest : null };
+    const [{ schedules }, { source }, latest] = await Promise.all([SCHEDULES_PATH, PASSWORD_PATH, mayManage && ADD_PATH].map((path) => path && callApi("GET", path, undefined, { signal })));
+    return { schedules, source, latest: latest?.request ? latest : null };
   }, [], POLL_MS);
-  const { schedules = [], latest } = loaded.data ?? {};
+  const { schedules = [], source, latest } = loaded.data ?? {};
   useEffect(status.reload, [JSON.stringify(loaded.data)]); // the status is polled less often
   const reload = () => { loaded.reload(); status.reload(); };
   return html`
@@ -152,6 +164,7 @@ export function Backups({ status, session }) {
             <${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} onChange=${reload}
               schedule=${schedules.find((one) => one.destination === backup.destination)} latest=${isListed(backup) ? latest : null} />
           `)}
+          ${backups.length > 0 && loaded.data && html`<${Password} source=${source} session=${session} onChange=${reload} />`}
           ${backups.length === 0 && html`
             <${Empty} icon="restore" title="No backups yet">
               <p>A backup saves all objects, users and settings to another drive or to another S3 store. Each later run sends only the new data.</p>
@@ -159,7 +172,7 @@ export function Backups({ status, session }) {
           `}
         `;
       }}<//>
-      ${isAdding && html`<${NewBackup} session=${session} onChange=${reload} onClose=${() => setAdding(false)} />`}
+      ${isAdding && html`<${NewBackup} session=${session} asksPassword=${session.root && source === null} onChange=${reload} onClose=${() => setAdding(false)} />`}
     </main>
   `;
 }
