@@ -18,7 +18,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import batched, count, islice
 from pathlib import Path
 from typing import Any, Literal
@@ -51,6 +51,7 @@ from cluster.local.first_layout import LAYOUTS
 from cluster.local.forks import make_in_fork_node_runner, preload_modules_for_fork
 from cluster.local.hints import recover_command
 from cluster.local.hosts import is_this_host
+from cluster.local.member_drives import folders_on_separate_drives
 from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_own_client_facing_ca, install_or_issue_certificate
 from cluster.local.restored import RESTORED_FILE, SET_ASIDE_PREFIX, RestoreRecord, write_restore_record
 from cluster.local.role_logs import reason_in_last_log_line
@@ -86,8 +87,8 @@ class ClusterOptions:
 
     `address` is this host's address, and is set if other hosts will join. `disks` lists the absolute folders of the
     chunk daemons, unless they are inside the cluster folder. The members' folders are spread over the absolute folders
-    in `member_dir`. `weights` has the disks' placement weights, which by default follow their sizes. `is_server`
-    marks the cluster folder as belonging to `trilith server`.
+    in `member_dir`; on one machine, they default to separate drives. `weights` has the disks' placement weights, which
+    by default follow their sizes. `is_server` marks the cluster folder as belonging to `trilith server`.
     """
 
     members: int = 3
@@ -151,6 +152,8 @@ def initialize_cluster(
             "BadConfig", f"--copies {shape.copies} needs at least that many disks, but the cluster has {shape.chunkds}"
         )
     directory.mkdir(parents=True, exist_ok=True)
+    if not (shape.member_dir or shape.address or shape.is_server):
+        shape = replace(shape, member_dir=folders_on_separate_drives(directory, shape.disks, shape.members))
     draft = directory / DRAFT_NAME
     _clean_up_interrupted_create(draft)
     _refuse_leftover_data(directory, shape, origin)
@@ -225,7 +228,9 @@ def _refuse_leftover_data(directory: Path, shape: ClusterOptions, origin: Restor
     formatted.
     """
     used = [disk for disk in shape.disks if has_format_file(disk)]
-    command = recover_command(str(directory), used, shape.member_dir)
+    command = recover_command(
+        str(directory), used, [one for one in shape.member_dir if one not in (str(directory), *used)]
+    )
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
     others = [*find_disks_in_subfolders(directory), *directory.glob(f"{SET_ASIDE_PREFIX}-*")] if not origin else []
     inner = (name for name in _node_folders(shape, origin) if not _is_empty_disk(directory / name, shape))
@@ -321,7 +326,7 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
                 slot=slot,
                 incarnation=secrets.token_hex(16),
                 listen=listens[name],
-                directory=member_folder(shape.member_dir, name, slot - 1),
+                directory=_relative_if_inside(directory, member_folder(shape.member_dir, name, slot - 1), shape),
             )
             for slot, name in enumerate(members, 1)
         ),
@@ -353,6 +358,11 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
         else S3Config(public_url=shape.public.url, public_listen=loopback or wildcard_address(shape.address)),
         base=str(directory),
     )
+
+
+def _relative_if_inside(directory: Path, member: str, shape: ClusterOptions) -> str:
+    """Return a member's folder by its name alone if it is in the cluster folder, which can then be moved."""
+    return Path(member).name if Path(member).parent == directory and not shape.is_server else member
 
 
 def _with_restored_settings(config: Config, shape: ClusterOptions, origin: RestoreSource | None) -> Config:

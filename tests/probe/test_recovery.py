@@ -11,8 +11,7 @@ from tests.probe.disaster import Operator, commands
 
 pytestmark = pytest.mark.probe
 
-[(_, ONE_MACHINE)] = commands("One machine")
-PLAIN_UP = ONE_MACHINE.partition(" --member-dir")[0]
+[(_, PLAIN_UP)] = commands("One machine")
 
 
 @pytest.fixture
@@ -39,7 +38,7 @@ def named_recovery(text):
 @NEEDED
 @pytest.mark.guarantee
 def test_one_machine_comes_back_from_its_data_drives(operator):
-    operator.create(1, PLAIN_UP)
+    operator.create(1, f"{PLAIN_UP} --member-dir /srv/trilith")  # only the mirrors survive
     with operator.writing():
         operator.lose_system_drives(1)
     recover, resume = commands("The system drive is lost")
@@ -53,14 +52,15 @@ def test_one_machine_comes_back_from_its_data_drives(operator):
 
 
 @pytest.mark.simulated
-def test_members_on_the_data_drives_lose_nothing(operator):
-    operator.create(1, ONE_MACHINE)
+def test_the_loss_of_the_system_drive_loses_no_write(operator):
+    operator.create(1, PLAIN_UP)
     with operator.writing():
         operator.lose_system_drives(1)
     for line in commands("The system drive is lost"):
         operator.type(*line)
     operator.compare(1, "")
-    assert all((operator.drive(1, name) / f"meta-{slot}" / "store").is_dir() for slot, name in enumerate("abc", 1))
+    folders = operator.hosts[1].folder, operator.drive(1, "a"), operator.drive(1, "b")
+    assert all((folder / f"meta-{slot}" / "store").is_dir() for slot, folder in enumerate(folders, 1))
 
 
 @pytest.mark.simulated

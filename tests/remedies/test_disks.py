@@ -431,7 +431,8 @@ def test_the_folders_of_the_members_are_set_back(site):
     site.start(command="up", drives=3)
     site.servers[0].running.wait_for("is ready")
     assert {one["mirror"]["state"] for one in site.status()["members"]} == {"current"}
-    images = {one: one.with_name(f"image-{one.name}") for one in site.folder.glob("meta-?")}
+    members = [*site.folder.glob("meta-?"), *site.folder.parent.glob("*/disk/meta-?")]
+    images = {one: one.with_name(f"image-{one.name}") for one in members}
     with site.stopped():
         for member, image in images.items():
             shutil.copytree(member, image)

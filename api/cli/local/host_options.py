@@ -50,7 +50,10 @@ member_dir_option = click.option(
     multiple=True,
     metavar="FOLDER",
     callback=resolve_member_folders,
-    help="Folder for the metadata members. Repeat the option for each drive (default: DIRECTORY).",
+    help=(
+        "Folder for the metadata members. Repeat the option for each drive (default: DIRECTORY; on one machine with "
+        "three drives, also two of the disks)."
+    ),
 )
 
 root_key_option = click.option(

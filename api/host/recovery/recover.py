@@ -54,6 +54,7 @@ from cluster.local import hints
 from cluster.local.create import ClusterOptions, require_utf8_path
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
+from cluster.local.member_drives import folders_on_separate_drives
 from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERY_FOLDER, OldDisk, RestoreRecord, SnapshotInfo
 from cluster.local.services import refuse_folder_outside_sandbox
@@ -338,7 +339,11 @@ def _examine_surviving_files(
     shape = _cluster_options_with_ports(options_like_old_host(setup, voters, options.address), options)
     volumes = server_folder_arguments(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
-    shape = dataclasses.replace(shape, member_dir=choose_member_dirs(found, members), is_server=bool(volumes))
+    member_dir = choose_member_dirs(found, members)
+    if not (members or volumes or shape.address) and {*map(Path, member_dir)} <= found.disks.keys():
+        writable = [str(one) for one in (*member_dir, *found.disks) if os.access(one, os.W_OK)]
+        member_dir = folders_on_separate_drives(found.folder, writable, shape.members) or member_dir
+    shape = dataclasses.replace(shape, member_dir=member_dir, is_server=bool(volumes))
     server = (
         ServerArguments(volumes, root_name or guess_root_name(file) or os.getenv("MINIO_ROOT_USER", "minioadmin"))
         if volumes
