@@ -55,20 +55,25 @@ class JobScope(msgspec.Struct, frozen=True, array_like=True):
         """Return the target key that corresponds to a source key. The result may be empty or too long."""
         return self.to_prefix + key[len(self.prefix) :]
 
-    def leaves_object_unencrypted(self, source: Version | None, target: Bucket) -> bool:
-        """Return whether a restore puts an unencrypted object into a bucket with default encryption, and no background
-        rewrite will encrypt it."""
-        encrypts = target.encryption is not None and target.encryption.mode is not None
-        is_plain = source is not None and source.encryption is None
-        return self.kind == "restore" and is_plain and encrypts and not target.encrypts_existing
+    def encrypts_object(self, source: Version | None, target: Bucket, level: int) -> bool:
+        """Return whether a restore puts an unencrypted object into a bucket with default encryption, and a background
+        rewrite then encrypts it."""
+        return self._restores_plain_object(source, target) and (level >= 8 or target.encrypts_existing)
 
-    def weakens_encryption(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
+    def leaves_object_unencrypted(self, source: Version | None, target: Bucket, level: int) -> bool:
+        """Return whether such an object stays unencrypted, as it can below feature level 8."""
+        return self._restores_plain_object(source, target) and not self.encrypts_object(source, target, level)
+
+    def _restores_plain_object(self, source: Version | None, target: Bucket) -> bool:
+        encrypts = target.encryption is not None and target.encryption.mode is not None
+        return self.kind == "restore" and source is not None and source.encryption is None and encrypts
+
+    def weakens_encryption(self, source: Version | None, old: Version | None, target: Bucket, level: int) -> bool:
         """Return whether a restore or clone stores an object with weaker encryption than the bucket's default, or than
         the object that it replaces. The case that `leaves_object_unencrypted` covers is excluded."""
-        if source is None or self.kind == "rename" or self.leaves_object_unencrypted(source, target):
+        if source is None or self.kind == "rename" or self.leaves_object_unencrypted(source, target, level):
             return False
-        will_encrypt = target.encrypts_existing and self.kind == "restore"
-        own = source.encryption or (target.encryption if will_encrypt else None)
+        own = target.encryption if self.encrypts_object(source, target, level) else source.encryption
         others = (target.encryption, None if old is None else old.encryption)
         return any(
             other.protection_level > (own.protection_level if own else 0) for other in others if other is not None

@@ -348,6 +348,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     has_given_etag: bool = False
     """Whether the ETag was copied from another store and differs from the computed ETag. Such an ETag cannot be used to
     verify the content."""
+    must_encrypt: bool = False
+    """Whether a restore has put the version into a bucket with default encryption, so that a rewrite encrypts it."""
 
     added: ClassVar = {
         "acl": 2,
@@ -360,6 +362,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         "stored_id": 5,
         "arrived_ms": 5,
         "has_given_etag": 5,
+        "must_encrypt": 8,
     }
 
     @property

@@ -75,7 +75,8 @@ def target_storage_format(bucket: Bucket, stored: Version | Upload) -> StorageGo
     not rewritten until the upload is completed."""
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
-    encrypt = bucket.encrypts_existing and has_content and stored.encryption is None
+    is_wanted = bucket.encrypts_existing or (type(stored) is Version and stored.must_encrypt)
+    encrypt = is_wanted and has_content and stored.encryption is None
     if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):
         return StorageGoal(scheme)
     if not isinstance(stored.body, Parts | AssembledBody) or stored.encryption_mode == "customer":
@@ -90,7 +91,7 @@ def target_storage_format(bucket: Bucket, stored: Version | Upload) -> StorageGo
 def is_certainly_in_target_format(bucket: Bucket, version: Version) -> bool:
     """Return True if a quick test shows that a version is stored in the bucket's target format, which is the case for
     most new versions. If it returns False, only `target_storage_format` can decide."""
-    if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:
+    if bucket.encrypts_existing or bucket.compression.existing or version.storage_class or version.must_encrypt:
         return False
     if type(body := version.body) is not Parts:
         return type(body) is not AssembledBody

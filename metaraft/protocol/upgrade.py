@@ -13,7 +13,10 @@ from metaraft.protocol.messages import MemberStatus
 from trilith import __version__
 
 SAFETY_FIXES: dict[int, tuple[str, ...]] = {
-    8: ("a retention holds even if the clock was ahead at the first start",),
+    8: (
+        "a retention holds even if the clock was ahead at the first start",
+        "an object that is restored into an encrypted bucket is encrypted",
+    ),
 }
 """The faults that each level above `LEVEL_MIN` corrects. The status names them until an operator raises the level."""
 

@@ -51,7 +51,8 @@ def list_job_source_target_pairs(
     name = scope.bucket
     if (point := scope.point) is not None:
         name = bucket_alias_for_past_state(source.bucket, Point(source.revision) if point.label else point)
-    found = JobPairsFound(name, *read_job_page(scope, source, target, after), target.bucket, origin=source.bucket)
+    page, level = read_job_page(scope, source, target, after), read_cluster_state(rows).level
+    found = JobPairsFound(name, *page, target.bucket, origin=source.bucket, level=level)
     if scope.kind == "rename" and scope.bucket != scope.to_bucket:
         found = _limit_page_by_chunks(found)
     return _with_quota_forecast(rows, query, source.bucket, found)
@@ -76,7 +77,7 @@ def _with_quota_forecast(rows: Reader, query: ListJobPairs, source: Bucket, foun
         target = replace(source, name="", owner=query.owner[:_OWNER_CHARACTERS_MAX], limited=is_new)
     if not quotas_of(rows, target):
         return found
-    forecast, pairs = QuotaForecast(rows, read_cluster_state(rows).level, scope, source, target, query.reserved), []
+    forecast, pairs = QuotaForecast(rows, found.level, scope, source, target, query.reserved), []
     for pair in found.pairs:
         reason = forecast.reserve_quota_for_step(pair.source, pair.target)
         pairs.append(replace(pair, no_room=reason or "", reserved=forecast.reserved))

@@ -353,8 +353,9 @@ class JobStepApplier:
             failed = done if isinstance(done, Failed) else None
         if failed is None:
             counts.count_change(source, old)
-            counts.plain += self.scope.leaves_object_unencrypted(source, self.target)
-            counts.weaker += self.counters.state.level >= 4 and self.scope.weakens_encryption(source, old, self.target)
+            level = self.counters.state.level
+            counts.plain += self.scope.leaves_object_unencrypted(source, self.target, level)
+            counts.weaker += level >= 4 and self.scope.weakens_encryption(source, old, self.target, level)
         return failed
 
     def _check_movable_by_reference(self, source: Version) -> Failed | None:
@@ -380,6 +381,8 @@ class JobStepApplier:
         if failed is None:
             if self.scope.bucket != self.scope.to_bucket:
                 source = replace(source, owner=self.owner, acl=None)
+            if is_restore and counters.state.level >= 8:
+                source = replace(source, must_encrypt=self.scope.encrypts_object(source, self.target, 8))
             done = add_version_by_reference(counters, self.source, source, location, newest)
             if is_twin:
                 record_restored_shared_content(counters, self.target, source, done.revision)

@@ -212,6 +212,7 @@ def add_version_by_reference(
         encryption=source.encryption,
         storage_class=source.storage_class,
         restored_until_ms=source.restored_until_ms,
+        must_encrypt=source.must_encrypt and source.encryption is None,
     )
     if isinstance(source.body, Parts):
         write_chunk_references(

@@ -74,7 +74,7 @@ def warn_about_weak_encryption(bucket: str, counts: Counts) -> None:
     if counts.plain:
         remedy = (
             f"to encrypt them, run `trilith bucket set {escape_for_terminal(bucket)} --encrypt --existing`, "
-            "with the bucket's --key if it has one"
+            "with the bucket's --key if it has one. From feature level 8 on, a restore does that itself"
         )
         print_message(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
 

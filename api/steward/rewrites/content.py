@@ -14,7 +14,7 @@ from api.core.data.chunk_upload import HashedChunk
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.reader import Reader
 from api.core.data.writer import Writer
-from api.core.encryption.choice import resolve_encryption
+from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.encryption.cipher import ObjectKey
 from api.core.kms.object_keys import NewObjectKey, ObjectKeys
 from api.runtime.http.digests import ExpectedDigests
@@ -84,9 +84,8 @@ class StoredContent:
         The object's digests are left unencrypted, because the version keeps its ETag.
         """
         call, name = self._new_call_context(), (bucket.name, key)
-        choice, kept = resolve_encryption(None, bucket), None
-        if choice is None:
-            raise Refused("NotQueued", "encryption has been turned off for the bucket")
+        # A restored version is still encrypted if the bucket's default has been turned off since.
+        choice, kept = resolve_encryption(None, bucket) or EncryptionChoice("s3"), None
         if drafted is not None:
             # The named encryption key that the earlier rewrite attempt used may have been rotated or removed since.
             with suppress(Refused, Corrupt):

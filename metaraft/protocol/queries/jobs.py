@@ -57,6 +57,7 @@ class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     examined, or None on the last page. `source` is the name under which the source is read: its bucket name, or the
     alias of its snapshot or point in time. `origin` is the source bucket, and `target` is the bucket that the keys were
     compared with. `is_limited` means that a quota applies, so the forecast of the job's quota usage must be continued.
+    `level` is the cluster's feature level.
     """
 
     source: str
@@ -66,6 +67,7 @@ class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     target: Bucket
     is_limited: bool = False
     origin: Bucket | None = None
+    level: int = 0
 
     def truncated_to_count(self, count: int) -> JobPairsFound:
         """Return this page truncated to its first `count` pairs."""

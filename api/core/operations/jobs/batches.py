@@ -155,8 +155,8 @@ class BatchPlanner:
                 batch.skipped.append(Skip(pair.key, error.code, error.message))
             else:
                 batch.allowed.append(pair)
-                batch.plain += scope.leaves_object_unencrypted(pair.source, found.target)
-                batch.weaker += scope.weakens_encryption(pair.source, pair.target, found.target)
+                batch.plain += scope.leaves_object_unencrypted(pair.source, found.target, found.level)
+                batch.weaker += scope.weakens_encryption(pair.source, pair.target, found.target, found.level)
         call.authorization.forget_object_versions()
         return batch
 

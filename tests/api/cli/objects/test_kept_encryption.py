@@ -7,6 +7,7 @@ import pytest
 
 from api.client.encryption import kms_or_sse_s3_headers
 from tests.api.cli.jobs.running import with_steward
+from tests.driver import Site, wait
 
 PAYROLL, S3 = {"mode": "SSE-KMS", "key": "payroll"}, {"mode": "SSE-S3"}
 
@@ -76,3 +77,25 @@ async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypat
             assert "2 replaced (8 B), 1 unchanged" in done.stdout
             assert "1 object keeps weaker encryption" in done.stderr
         assert await encryption("photos/decrypted") == await encryption("photos/encrypted") == S3
+
+
+@pytest.mark.simulated
+def test_a_plain_object_that_is_restored_into_an_encrypted_bucket_is_encrypted_and_no_other():
+    (site := Site()).start()
+    bodies = {"small": site.put("small", 100), "large": site.put("large"), "untouched": site.put("untouched")}
+    site.run("bucket", "snapshot", "files", "good")
+    site.run("bucket", "set", "files", "--encrypt")
+    site.put("large")
+    site.http.s3("DELETE", "/files/small")
+    assert "warning" not in site.run("bucket", "restore", "files", "--to", "good", "--yes")
+    site.run("mv", "files/small", "files/moved")
+    bodies["moved"] = bodies.pop("small")
+
+    def encrypted():
+        return {
+            key for key in bodies if "x-amz-server-side-encryption" in site.http.s3("HEAD", f"/files/{key}").headers
+        }
+
+    wait(lambda: encrypted() == {"moved", "large"})
+    assert {key: site.http.s3("GET", f"/files/{key}").body for key in bodies} == bodies
+    site.run("check")

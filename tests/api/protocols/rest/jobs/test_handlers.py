@@ -9,6 +9,7 @@ import trio
 from cluster.limits import MIB
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.objects import GetObject
 from tests.api.core.kms import keyed_cluster
 from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import now
 from tests.api.protocols.rest.jobs.site import RENAME, RESTORE, B, counted, running_site
@@ -177,7 +178,7 @@ async def test_a_restore_undoes_a_copy_that_changed_only_the_key():
         assert counted(await site.run(RESTORE)) == {"unchanged": 1}
 
 
-async def test_a_restore_says_which_objects_stay_plain_in_a_bucket_that_encrypts(monkeypatch):
+async def test_a_restore_marks_a_plain_object_for_encryption_in_a_bucket_that_encrypts(monkeypatch):
     monkeypatch.setattr("api.core.operations.buckets.CACHE_S", 0)
     async with running_site() as site:
         await site.put("a")
@@ -187,11 +188,9 @@ async def test_a_restore_says_which_objects_stay_plain_in_a_bucket_that_encrypts
         planned = await keyed_cluster.Keyed(site.cluster).trilith(
             "bucket", "restore", "photos", "--to", "good", "--plan"
         )
-        assert (
-            "warning: 1 object comes back unencrypted; to encrypt them, run `trilith bucket set photos --encrypt"
-            in planned.stderr
-        )
-        assert counted(await site.run(RESTORE)) == {"created": 1, "plain": 1}
+        assert "warning" not in planned.stderr
+        assert counted(await site.run(RESTORE)) == {"created": 1}
+        assert (await site.cluster.read(GetObject("photos", "a"))).version.must_encrypt
         await site.done("PUT", "/encryption/existing")
         await site.delete("a")
         assert counted(await site.run(RESTORE)) == {"created": 1}
