@@ -1,7 +1,9 @@
-"""Merges the disks of a host into one zone, after a single-machine cluster has gained additional hosts.
+"""Merges the default zones of disks that can fail together: the disks of a host, after a single-machine cluster has
+gained additional hosts, and before that the disks that share one of several drives.
 
-On a single machine each disk is its own zone: `chunk-2` is in `zone-2`. With several hosts, these zones would allow one
-host to store all replicas of a chunk. Zones that an operator has named are left unchanged.
+On a single machine each disk starts as its own zone: `chunk-2` is in `zone-2`. These zones would allow one host or
+drive to store all replicas of a chunk. Zones that an operator has named are left unchanged, and so are the drives of
+`trilith server`, which its planner manages.
 
 Fewer zones can stop writes: an erasure code or a storage class may need more disks than the other hosts have. So the
 zones are merged only if every scheme in use can still be written. That must also hold once additional hosts, with one
@@ -9,17 +11,19 @@ disk each, have brought the cluster to three zones (`metaraft.protocol.zones`). 
 are too few for that. Until the merge, the cluster is degraded.
 """
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
 import msgspec
 
 from api.core.data.coding.bucket_schemes import storage_schemes_in_use
-from api.core.data.layout import group_by
+from api.core.data.layout import DiskInWrongZone, HardwareLayout, group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, host_of_disk
 from api.runtime.workers.worker import Worker
-from cluster.limits import HOST_DISKS_MAX, Timings
+from cluster.config import Config
+from cluster.limits import HOST_DISKS_MAX
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import describe_disk_shortage, describe_new_disk_shortage
@@ -32,19 +36,24 @@ BLOCKED_RETRY_S = 10.0
 """How long to wait before checking again if merging the zones would stop writes. It is long because each check lists
 all buckets."""
 
+_DEFAULT_ZONE = re.compile(r"zone-\d+")
+
 _log = get_logger("steward")
 
 
-def zone_merging_worker(meta: Metadata, nodes: Nodes, timings: Timings) -> Worker:
-    return Worker(
-        "host_zones", partial(_merge_zones_if_safe, MetaCalls(meta, timings), nodes, timings), BLOCKED_RETRY_S
-    )
+def zone_merging_worker(meta: Metadata, nodes: Nodes, config: Config) -> Worker:
+    step = partial(_merge_zones_if_safe, MetaCalls(meta, config.timings), nodes, config, is_server=config.is_server)
+    return Worker("host_zones", step, BLOCKED_RETRY_S)
 
 
-async def _merge_zones_if_safe(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:
-    space = await nodes.space.read()
+async def _merge_zones_if_safe(meta: MetaCalls, nodes: Nodes, config: Config, *, is_server: bool) -> float:
+    space, timings = await nodes.space.read(), config.timings
     disks = disks_in_use(space)
-    if not (merged := disks_with_merged_zones(disks)):
+    merged = disks_with_merged_zones(disks)
+    if not is_server and len({*map(host_of_disk, disks)}) == 1:
+        layout = HardwareLayout.from_registered_disks(space, nodes)
+        merged = disks_merged_by_drive(disks, layout.wrong_zones(config.copies))
+    if not merged:
         return timings.reconnect_s
     schemes = [*await storage_schemes_in_use(meta)]
     if merge_would_stop_writes(
@@ -67,8 +76,22 @@ def disks_with_merged_zones(disks: Collection[Disk]) -> list[Disk]:
         for host, there in hosts.items()
         if len({disk.zone for disk in there}) > 1
         for disk in there
-        if disk.zone == disk.node.replace("chunk-", "zone-", 1)
+        if _has_default_zone(disk)
     ]
+
+
+def disks_merged_by_drive(disks: Iterable[Disk], wrong_zones: Iterable[DiskInWrongZone]) -> list[Disk]:
+    """Return the disks that must join the zone of another disk on their drive, with that zone set. Does no I/O."""
+    zones = {one.name: one.zone for one in wrong_zones if one.shared == "drive" and _DEFAULT_ZONE.fullmatch(one.zone)}
+    return [
+        msgspec.structs.replace(disk, zone=zones[disk.node])
+        for disk in disks
+        if disk.node in zones and _has_default_zone(disk)
+    ]
+
+
+def _has_default_zone(disk: Disk) -> bool:
+    return disk.zone == disk.node.replace("chunk-", "zone-", 1) or bool(_DEFAULT_ZONE.fullmatch(disk.zone))
 
 
 def merge_would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:

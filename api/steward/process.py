@@ -205,7 +205,7 @@ async def run_maintenance_workers(
     async def work(epoch: int) -> None:
         workers = [
             down_disks.worker(epoch),
-            zone_merging_worker(meta, nodes, timings),
+            zone_merging_worker(meta, nodes, config),
             pausable(orphans.worker(), nodes),
             *reconciler.workers(epoch),
             conversion.worker(epoch),

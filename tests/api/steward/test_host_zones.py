@@ -1,9 +1,12 @@
-"""When the disks of a host become one zone."""
+"""When the disks of a host or of a drive become one zone."""
 
 import pytest
 
-from api.steward.host_zones import disks_with_merged_zones, merge_would_stop_writes
+from api.core.data.layout import DiskInWrongZone
+from api.steward.host_zones import disks_merged_by_drive, disks_with_merged_zones, merge_would_stop_writes
 from metaraft.protocol.model import Disk, ErasureCoded, Replicated, Scheme
+from tests.driver import Site, wait
+from tests.replicas import replicas_below
 
 
 def grown(first: int, *others: int, pool: int = 0) -> list[Disk]:
@@ -58,3 +61,26 @@ def test_a_zone_that_an_operator_has_named_stays() -> None:
 )
 def test_zones_are_not_merged_while_that_would_stop_writes(scheme: Scheme, disks: list[Disk], stops: bool) -> None:
     assert merge_would_stop_writes([scheme], disks, disks_with_merged_zones(disks)) == stops
+
+
+def test_only_default_zones_merge_on_a_drive_and_then_merge_with_their_host() -> None:
+    disks = [*grown(4), Disk(b"x" * 16, "chunk-9", "shelf", 100, address="tcp:10.0.0.1:1")]
+    wrong = [
+        DiskInWrongZone("chunk-2", "chunk-1", "drive", "zone-1"),
+        DiskInWrongZone("chunk-9", "chunk-1", "drive", "zone-1"),
+        DiskInWrongZone("chunk-3", "chunk-9", "drive", "shelf"),
+    ]
+    [merged] = disks_merged_by_drive(disks, wrong)
+    assert (merged.node, merged.zone) == ("chunk-2", "zone-1")
+    assert zones([merged if one.node == "chunk-2" else one for one in grown(4, 1)])["chunk-2"] == "10.0.0.1"
+
+
+@pytest.mark.simulated
+def test_a_second_disk_on_a_drive_gets_no_second_replica_of_a_chunk() -> None:
+    (site := Site()).start(command="up", drives=3)
+    site.run("disk", "add")  # in the cluster folder, which is on the drive of chunk-1
+    wait(lambda: [one["zone"] for one in site.status()["chunkds"]] == ["zone-1", "zone-2", "zone-3", "zone-1"])
+    for number in range(12):
+        site.put(f"k{number}")
+    site.wait_ok()
+    assert [len(replicas_below(drive.folder)) for drive in site.servers[0].drives] == [12] * 3
