@@ -58,9 +58,9 @@ def record_mount(folder: Path) -> None:
                 with suppress(OSError):
                     (records / _record_name(outer)).unlink()
             return
-        record = _Record(str(folder), str(point), str(inner), secrets.token_hex(16))
-        with suppress(OSError):
-            write_file(folder / _TOKEN_FILE, record.token.encode(), 0o600)
+        with suppress(OSError):  # a full or read-only drive keeps its token
+            write_file(folder / _TOKEN_FILE, secrets.token_hex(16).encode(), 0o600)
+        record = _Record(str(folder), str(point), str(inner), _read_token(folder))
         for records in (one for one in own_record_folders() if not one.is_relative_to(point)):
             with suppress(OSError):
                 records.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -80,11 +80,8 @@ def describe_missing_mount(folder: Path) -> str:
     if not (records := _read_records(outer)):
         return ""
     latest = [*records.values()][-1]
-    if _is_in_place(outer, latest):
+    if _is_in_place(outer, latest) or (latest.token and latest.token == _read_token(folder)):
         return ""
-    with suppress(OSError):
-        if (folder / _TOKEN_FILE).read_bytes() == latest.token.encode():
-            return ""
     return (
         f"{outer} was last used on a drive at {latest.point}, which is not mounted; mount it first. "
         f"To use the folder without that drive, delete {' and '.join(map(str, records))}"
@@ -102,6 +99,12 @@ def own_record_folders() -> list[Path]:
 def _outer_folder(folder: Path) -> Path:
     """Return the folder that the user has specified. A missing drive has no subfolder `.trilith`."""
     return Path(os.path.realpath(enclosing_minio_folder(folder)))
+
+
+def _read_token(folder: Path) -> str:
+    with suppress(OSError):
+        return (folder / _TOKEN_FILE).read_text("ascii", errors="replace")
+    return ""
 
 
 def _locate(folder: Path) -> tuple[Path, Path]:
@@ -134,7 +137,8 @@ def _forget_deleted_folders(records: Path, point: str) -> None:
     for file in records.iterdir():
         if (record := _read_record(file)) and record.point == point:
             folder = Path(record.folder)
-            if _is_in_place(_outer_folder(folder), record) and not os.path.lexists(folder / FILE_NAME):
+            is_used = any(os.path.lexists(folder / name) for name in (FILE_NAME, _TOKEN_FILE))
+            if not is_used and _is_in_place(_outer_folder(folder), record):
                 file.unlink(missing_ok=True)
 
 

@@ -129,6 +129,7 @@ def test_a_server_starts_if_another_folder_has_the_cluster(tmp_path, mount):
     mount((USB, "/", first))
     with hidden(second):
         start_server(first, second)
+        assert describe_missing_mount(second)
         mount()
         with hidden(first), pytest.raises(Refused, match="not mounted"):
             start_server(first, second)
@@ -149,6 +150,15 @@ def test_an_old_copy_below_the_mount_point_is_refused_but_a_moved_folder_starts(
     start_server(store)
     shutil.rmtree(store)
     start_server(store)
+
+
+def test_the_copy_of_a_drive_that_has_become_read_only_starts(store, mount):
+    mount((USB, "/", store.parent))
+    use(store)
+    (store / "run/mount-token.new").mkdir()  # makes the next write of the token fail
+    use(store)
+    mount()
+    assert not describe_missing_mount(store)
 
 
 @pytest.mark.parametrize("home", ["usb/home", "file/home", "home"])
