@@ -40,7 +40,8 @@ class HiddenQuota:
     def hold_ballast(self) -> None:
         """Allocate the ballast, if the file system needs one. Call this at the start."""
         with self._guard, suppress(OSError):
-            if self._needs_ballast() and (error := self._try_to_allocate(0)):
+            is_due = self._ballast is None and not self.is_exhausted and self._needs_ballast()
+            if is_due and (error := self._try_to_allocate(0)):
                 self.is_exhausted = error.errno == errno.EDQUOT
 
     def record_failure(self) -> None:

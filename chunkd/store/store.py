@@ -159,8 +159,6 @@ class Store:
         self._quarantined = {name: file_size(self._layout.quarantine_path(name)) for name in quarantined if name}
         self.capacity.load()
         self._try_repair_layout()
-        if self.health.state == "ok":
-            self.capacity.hidden_quota.hold_ballast()
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
         self.packs = Packs(folder, self.record_missing_chunk, lambda: self.is_on_hard_drive)
@@ -238,6 +236,7 @@ class Store:
                     self._clear_missing_and_quarantined(name)
             yield
         yield from self.capacity.measure_used_bytes()
+        self.capacity.hidden_quota.hold_ballast()  # comes last, because it waits while the file system is frozen
 
     @property
     def is_loading(self) -> bool:
