@@ -111,7 +111,7 @@ def why_hosts_have_too_few_disks(
     """Return why an erasure coding would keep the zones of the first host from being merged, or None. Does no I/O.
 
     `joining` has the number of disks of each joining host, by address. The hosts that are still needed for three are
-    assumed to bring enough disks. From three hosts on, any further host only helps.
+    assumed to bring enough disks. From three hosts on, any additional host only helps.
     """
     present = {*map(host_of_disk, disks)}
     counts = {host: count for host, count in joining.items() if host not in present}

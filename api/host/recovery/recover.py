@@ -341,7 +341,7 @@ def _examine_surviving_files(
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
     member_dir = choose_member_dirs(found, members)
     if not (members or volumes or shape.address) and {*map(Path, member_dir)} <= found.disks.keys():
-        writable = [str(one) for one in (*member_dir, *found.disks) if os.access(one, os.W_OK)]
+        writable = [one for one in (*member_dir, *map(str, found.disks)) if os.access(one, os.W_OK)]
         member_dir = folders_on_separate_drives(found.folder, writable, shape.members) or member_dir
     shape = dataclasses.replace(shape, member_dir=member_dir, is_server=bool(volumes))
     server = (

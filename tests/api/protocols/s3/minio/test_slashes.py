@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager
 
+from tests.api.protocols.s3 import browser_forms
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.minio.boxes import box, keys
 from tests.api.protocols.s3.permissions.users import allow, user
@@ -34,6 +35,16 @@ async def test_a_listed_key_is_read_copied_and_overwritten_as_itself():
             assert code(await root("PUT", "/box/copy", headers={"x-amz-copy-source": f"/box/{key}"})) == ""
             assert (await root("GET", "/box/copy")).body == content
         assert code(await root("PUT", "/box//a", b"new")) == ""
+        assert [(await root("GET", f"/box/{key}")).body for key in ("/a", "a")] == [b"new", b"a"]
+
+
+async def test_a_form_overwrites_a_listed_key_as_itself():
+    async with box_with("/a", "a") as root:
+        for key in ("/a", "/b"):
+            form = browser_forms.body(browser_forms.signed("box", {"key": key}), b"new")
+            headers = {"content-type": browser_forms.CONTENT_TYPE}
+            assert (await root.cluster.call("POST", "/box", form, headers, key=None)).status == 204
+        assert await keys(root) == ["/a", "a", "b"]
         assert [(await root("GET", f"/box/{key}")).body for key in ("/a", "a")] == [b"new", b"a"]
 
 
