@@ -58,6 +58,12 @@ _APPLIES_TO_USERS_WARNING = (
 )
 
 
+class Widening(str):
+    """A description of a difference by which a policy may give access to data that it protects in MinIO."""
+
+    __slots__ = ()
+
+
 def drop_actions_ignored_by_minio(policy: Mapping[str, Any]) -> Json:
     """Return an identity policy without the actions that have no effect in MinIO."""
     statements = [_without_ignored_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
@@ -154,10 +160,10 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
     yield from (f"{action} is left out, because MinIO ignores it" for action in _actions_ignored_by_minio(statement))
     for operator, key, _ in _iter_conditions(statement):
         if operator == "Null" or key.lower() not in equal_keys:
-            yield f"the condition {operator} on {key} can match different requests than in MinIO"
+            yield Widening(f"the condition {operator} on {key} can match different requests than in MinIO")
     for resource in map(str, as_list(statement.get("Resource")) + as_list(statement.get("NotResource"))):
         if re.fullmatch(r"[^/]*[*?][^/]*", resource) and not resource.endswith("*"):
-            yield f"the resource {resource} also covers buckets here, which it may not do in MinIO"
+            yield Widening(f"the resource {resource} also covers buckets here, which it may not do in MinIO")
     actions = [*map(str, as_list(statement.get("Action")))]
     matched = _expand_action_patterns(actions or ["s3:*"])
     if statement.get("Effect") != "Allow":
@@ -165,12 +171,12 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
             yield "a Deny of listing also covers the listing of versions"
         return
     if statement.get("NotResource"):
-        yield "NotResource allows the other resources here, but nothing in MinIO's releases of 2024"
+        yield Widening("NotResource allows the other resources here, but nothing in MinIO's releases of 2024")
     for part, action in PARTIAL_ACTIONS.items():
         if action in matched and part not in match_minio_actions(actions):
             yield f"{action} also allows {part} here"
     if "s3:GetObjectVersion" in matched and "s3:GetObject" not in matched:
-        yield "s3:GetObjectVersion alone allows reading here, but not in MinIO's releases of 2023"
+        yield Widening("s3:GetObjectVersion alone allows reading here, but not in MinIO's releases of 2023")
     if "s3:GetObjectAcl" in matched or "s3:PutObjectAcl" in matched:
         yield (
             "the permissions on objects include their ACLs here, whereas MinIO requires a permission on the bucket's "

@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 from blake3 import blake3
 
 from api.client.s3 import decode_header_value
+from api.core.access.policies.minio_imports import Widening, import_bucket_policy
 from api.core.events.notifications.rules import MINIO_RULES_MAX
 from api.core.operations.names import bucket_name_error
 from api.migration.importing.lifecycle import filter_supported_rules
@@ -100,6 +101,7 @@ class DriveScanResult:
     * `largest_key` is the largest total size of the versions of one key, and the name of that key.
     * `unverified` counts the files in the `fs` layout that have no ETag or checksum to verify them.
     * `losses` lists the items that cannot be imported, and `notes` the other differences.
+    * `widened` has the policies that may allow more than in MinIO, with the reasons.
     * `headers_left_out` has an example object for each header that is not copied.
     * `is_for_takeover` means that the target is a new cluster, whose configurable limits have their defaults.
     * `has_hard_drives` is None if the kernel does not report the kind of a drive. `took_s` is the duration of the walk.
@@ -109,6 +111,7 @@ class DriveScanResult:
     contents: defaultdict[ContentKind, ContentTotals] = field(default_factory=lambda: defaultdict(ContentTotals))
     largest_key: tuple[int, str] = (0, "")
     unverified: int = 0
+    widened: dict[str, str] = field(default_factory=dict)
     headers_left_out: ReportedItems = field(default_factory=ReportedItems)
     users: int = 0
     losses: ReportedItems = field(default_factory=ReportedItems)
@@ -210,6 +213,7 @@ def scan_minio_drives(
         for what, reason in (*plan.losses.items(), *_find_risky_sign_in_settings(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
+        found.widened |= plan.widened
         # No access key on the drives belongs to the user in MINIO_ROOT_USER, so that variable may have the wrong value.
         if not any(key.of_root for key in plan.keys.values()):
             for name, parent in plan.owners_of_orphaned_keys.items():
@@ -266,6 +270,9 @@ def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[
             found.notes += (f"{name}: {line}" for line in filter_supported_rules(rules)[1])
         if settings.documents.get("notification", b"").count(b"</QueueConfiguration>") > MINIO_RULES_MAX:
             found.notes.append(f"{name}: more than {MINIO_RULES_MAX} notification rules cannot be copied")
+        if policy := settings.documents.get("policy"):
+            lines = import_bucket_policy(policy, name)[1]
+            found.widened |= {f"the policy of {name}": why for why in lines if type(why) is Widening}
         if settings.unknown:
             found.losses.add(
                 f"settings of {name}", f"Trilith does not recognize the bucket settings {', '.join(settings.unknown)}"

@@ -42,6 +42,8 @@ def read_minio_data_and_settings(volume: Volume, listings: ListingCache | None =
     for name, reason in find_unsupported_protections(variables).items():
         found.losses.add(f"the setting {name} of `mc admin config`", reason)
         stored.pop(name, None)
+    for name, reason in found.widened.items():
+        found.losses.add(f"the exact limits of {name}", f"it may allow more here: {reason}")
     parity = max(requested_parity(variables), found.dominant_coding[1])
     if unused := [name for name in variables.unused_variable_names if name in stored]:
         found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")

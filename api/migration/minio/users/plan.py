@@ -35,7 +35,11 @@ from api.core.access.policies.minio import (
     mark_as_minio_policy,
     unknown_actions,
 )
-from api.core.access.policies.minio_imports import describe_differences_from_minio, drop_actions_ignored_by_minio
+from api.core.access.policies.minio_imports import (
+    Widening,
+    describe_differences_from_minio,
+    drop_actions_ignored_by_minio,
+)
 from api.migration.minio.users.export import ExportedKey, IamExport
 from api.migration.minio.users.external import ExternalIdentityPlaceholder, external_user_of_key, plan_ldap_identities
 from api.migration.minio.users.in_force import select_effective_iam_records
@@ -112,8 +116,13 @@ class UserPlan:
         for difference, names in self._policies_by_difference.items():
             title = f"permissions granted by {', '.join(names)}"
             self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
+        # The policies that may give access to more data than in MinIO, each with one reason.
+        self.widened: dict[str, str] = {
+            name: why for why, names in self._policies_by_difference.items() if type(why) is Widening for name in names
+        }
         if export.is_of_silo:
             self.notes["permissions granted by all policies"] = _SILO_STRICTER_NOTICE
+            self.widened |= {"all policies": _SILO_STRICTER_NOTICE} if self.policies else {}
 
     @property
     def policies_needing_placeholder(self) -> list[str]:

@@ -19,6 +19,7 @@ from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
 from api.migration.minio.takeover import move, running_minio, steps
 from api.migration.minio.takeover.plan import TakeoverPlan
+from api.migration.minio.users.plan import UserPlan
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.local import create
@@ -112,6 +113,19 @@ def test_a_header_that_cannot_be_copied_is_a_loss_that_needs_consent(volume, mon
     assert volume.copies == 0
     volume.start(TRILITH_ACCEPT_LOSSES="1")
     assert load(volume.inner / FILE_NAME).takeover.first_losses == ("the header 'x-minio-meta-kind'",)
+
+
+def test_a_policy_that_may_allow_more_than_in_minio_needs_consent(volume, monkeypatch):
+    statement = {"Effect": "Allow", "Action": "s3:GetObject", "NotResource": "arn:aws:s3:::secret/*"}
+    convert = UserPlan._convert_policy
+    monkeypatch.setattr(
+        UserPlan,
+        "_convert_policy",
+        lambda plan, what, own: convert(plan, what, {**own, "Statement": [statement]} if "lister" in what else own),
+    )
+    assert re.search(r"limits of policy lister: it may allow more.*WouldLoseData", volume.start(1), re.DOTALL)
+    assert volume.copies == 0
+    volume.start(TRILITH_ACCEPT_LOSSES="1")
 
 
 def test_a_hidden_snapshot_stops_a_move_before_minio_is_locked_out(volume, monkeypatch):
