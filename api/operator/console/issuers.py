@@ -49,6 +49,7 @@ from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
+from metaraft.protocol.iam.model import SESSION_S_MAX
 lazy from api.protocols.iam.sts.tokens import TokenIdentity
 
 SIGN_IN_TIMEOUT_S = 900
@@ -174,28 +175,14 @@ class IssuerSignIn:
             config, "get a token from", lambda: _exchange_code_for_tokens(config, found, attempt, given.code)
         )
         identity = await self._verify_id_token(config, token, attempt)
-        failure = ""
         more: tuple[Claim, ...] = ()
-        try:
-            if config.roles or config.user_info:
-                more = await self._call_issuer(
-                    config, "query the UserInfo endpoint of", lambda: fetch_user_info(config, found, access, identity)
-                )
-        except Unavailable as error:  # the claims in the ID token may be enough without UserInfo
-            if config.user_info:
-                raise
-            failure = f". Claims may be missing, because {error.message}"
-        request = replace(request, deadline=request.deadline + trio.current_time() - began)
-        try:
-            session = await self._roles.assume_role_for_id_token(
-                request, config, token, identity, more, self._sessions.lasts_s
+        if config.roles or config.user_info:  # a failure ends the sign-in, because a missing claim could lift a Deny
+            more = await self._call_issuer(
+                config, "query the UserInfo endpoint of", lambda: fetch_user_info(config, found, access, identity)
             )
-        except Refused as error:
-            raise Refused(error.code, error.message + failure) from None
-        if failure and (needed := await self._roles.missing_restricting_claims(request, session, identity)):
-            message = f"your role depends on claims that the ID token lacks ({', '.join(needed)})"
-            request.notes.record_denial(message)
-            raise Unavailable("IssuerUnavailable", message + failure)
+        request = replace(request, deadline=request.deadline + trio.current_time() - began)
+        lasts_s = min(self._sessions.lasts_s, SESSION_S_MAX)
+        session = await self._roles.assume_role_for_id_token(request, config, token, identity, more, lasts_s)
         return await self._sessions.start_session(request, session)
 
     def _issuer_config(self, issuer: str) -> OidcConfig:

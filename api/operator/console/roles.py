@@ -9,13 +9,12 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from api.core.access.identities import compile_stored_policy
-from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim
+from api.core.access.policies.condition_keys import Claim
 from api.core.access.sessions import Session, new_temporary_credentials, open_session
 from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.protocol.arns import entity_arn
 from api.protocols.iam.protocol.responses import VERSIONS
-from api.protocols.iam.sts.claims import USER_INFO, missing_claims_that_could_restrict, seal_claims
+from api.protocols.iam.sts.claims import USER_INFO, seal_claims
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Handler, InMemoryBody, Request
 from cluster.errors import Refused, Unavailable, suppress_refused
@@ -23,7 +22,7 @@ from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import Entity, Role
-from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
+from metaraft.protocol.iam.queries import GetEntity
 lazy from api.protocols.iam.external.web import sign_in
 lazy from api.protocols.iam.sts.tokens import TokenIdentity
 
@@ -83,23 +82,6 @@ class RoleAssumer:
             f"you cannot assume any of the configured roles: {', '.join(reasons)}. "
             f"The identity provider sent these claims: {shown[:1000]}",
         )
-
-    async def missing_restricting_claims(
-        self, request: Request, session: Session, identity: TokenIdentity
-    ) -> list[str]:
-        """Return the claims that are missing from an ID token, and that the policies of the session's role could use to
-        deny or restrict the user."""
-        query = GetRoleIdentity(session.role_id)
-        found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
-        names = missing_claims_that_could_restrict(
-            compile_stored_policy(found.role.trust_policy, "trust"), identity.provider, identity.claims
-        )
-        for policy in filter(None, (*found.policies, found.boundary)):
-            tested = missing_claims_that_could_restrict(
-                compile_stored_policy(policy.document, "identity"), identity.provider, identity.claims
-            )
-            names |= tested.intersection(SESSION_CLAIMS)
-        return sorted(names)
 
     async def _session_from_issuer_policies(
         self, request: Request, config: OidcConfig, identity: TokenIdentity, lasts_s: int

@@ -152,15 +152,21 @@ async def add_key(
         raise validation_error(
             "this IAM user is a placeholder for an LDAP or OpenID Connect user, who must sign in to create access keys"
         )
-    expires_ms = min(filter(None, (key.expires_ms, await _caller_key_expiry_ms(request))), default=0)
+    expires_ms = min(filter(None, (key.expires_ms, await _latest_expiry_ms(request, owner.name))), default=0)
     key = msgspec.structs.replace(key, expires_ms=expires_ms)
     await request.commit(AddAccessKey(key, owner.account))
     return key
 
 
-async def _caller_key_expiry_ms(request: IamRequest) -> int:
-    """Return the expiry time of the caller's access key, or of the key that created the caller's session. 0 means
-    never."""
+async def _latest_expiry_ms(request: IamRequest, user: str) -> int:
+    """Return the time until which the caller may give `user` an access key. 0 means for ever.
+
+    That is the end of the caller's access key, or of the key that created the caller's session. An OpenID Connect
+    user's own keys end with the session, because nothing else shows that the issuer has blocked the user.
+    """
+    caller = request.call.principal
+    if caller.session is not None and caller.session.web is not None and user.lower() == caller.user_name:
+        return caller.session.expires_s * 1000
     key = await request.caller_long_term_key()
     return 0 if key is None or math.isinf(key.expires_at) else round(key.expires_at * 1000)
 
@@ -209,24 +215,24 @@ async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey
     grants_permissions = renews or bool(change.active)
     await _authorize_access_key_action(request, owner, change.access_key, grants_permissions=grants_permissions)
     if grants_permissions:
-        await _check_key_expires_no_later_than_callers(request, change, renews=renews)
+        await _check_key_expires_no_later_than_callers(request, owner.name, change, renews=renews)
     await request.commit(change)
 
 
 async def _check_key_expires_no_later_than_callers(
-    request: IamRequest, change: ChangeAccessKey, *, renews: bool
+    request: IamRequest, user: str, change: ChangeAccessKey, *, renews: bool
 ) -> None:
     """Check that a change does not renew or activate a key that expires later than the caller's own key.
 
     Raises Refused: AccessDenied if it does, or NoSuchAccessKey.
     """
-    limit_ms = await _caller_key_expiry_ms(request)
+    limit_ms = await _latest_expiry_ms(request, user)
     if not limit_ms:
         return
     found = await request.read(GetIdentity(change.access_key))
     expires_ms = found.key.expires_ms if change.expires_ms is None else change.expires_ms
     if (renews or not found.key.active) and not 0 < expires_ms <= limit_ms:
-        reason = "the access key would expire later than the caller's own access key"
+        reason = "the access key would expire later than the caller's own credentials"
         request.call.notes.record_denial(reason)
         raise access_denied_error(request.caller, f"iam:{request.action}", entity_arn(found.user), reason)
 

@@ -21,12 +21,14 @@ from api.protocols.iam.sts.without_role import max_session_duration_s, session_p
 from api.protocols.s3.protocol.xml import element
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig, minio_role_name
+from metaraft.protocol.iam.model import SESSION_S_MAX
 
 
 async def assume_without_role(request: IamRequest, issuers: WebIdentityVerifier, *, like_minio: bool) -> str:
     """Verify the token, and return the XML result with credentials that have the user's policies.
 
-    By default, the credentials expire together with the token.
+    By default, the credentials expire together with the token. Only a sign-in shows that the issuer still accepts the
+    user, so a longer duration than that of a role's session is shortened.
     """
     services, began = request.services, trio.current_time()
     config, identity = await _verify_token(request, issuers)
@@ -34,6 +36,7 @@ async def assume_without_role(request: IamRequest, issuers: WebIdentityVerifier,
     request.call.extend_deadline(began)
     most, left_s = max_session_duration_s(like_minio=like_minio), float(str(dict(claims)["exp"])) - services.now()
     duration_s = request.int_parameter("DurationSeconds", int(max(1, min(left_s, most))), DURATION_S_MIN, most)
+    duration_s = min(duration_s, SESSION_S_MAX)
     user = await sign_in(
         PermissionCollector(services.meta, services.keyring.root, request.call.deadline), config, claims
     )

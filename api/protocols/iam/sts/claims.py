@@ -1,4 +1,4 @@
-"""Passes UserInfo claims to STS, and analyzes how a policy treats the claims of a web identity. Does no I/O.
+"""Passes UserInfo claims to STS, and explains why a trust policy refuses a web identity. Does no I/O.
 
 When a role is assumed, only the console queries the UserInfo endpoint, because only the console knows that the access
 token belongs to this client. It passes the claims to AssumeRoleWithWebIdentity in the parameter `USER_INFO`, encrypted
@@ -53,16 +53,3 @@ def explain_trust_refusal(trust: Policy, provider: str, claims: tuple[Claim, ...
         f"the claim {key.removeprefix(prefix)} {'has no accepted value' if key in facts else 'is missing'}"
         for key in min(unmet, key=len)
     )
-
-
-def missing_claims_that_could_restrict(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
-    """Return the names of the missing claims that could make a policy allow less if they were present."""
-    facts, prefix = claim_condition_keys(provider, claims), f"{provider.lower()}:"
-    found = set[str]()
-    for statement in policy.statements:
-        conditions = [one for one in statement.conditions if one.key.startswith(prefix) and not one.variables]
-        if statement.allows and all(one.holds(facts) for one in conditions):
-            found.update(one.key for one in conditions)
-        elif not statement.allows and all(one.holds(facts) for one in conditions if one.key in facts):
-            found.update(statement.keys)
-    return {key.removeprefix(prefix) for key in found - facts.keys() if key.startswith(prefix)}

@@ -122,7 +122,7 @@ async def issue_temporary_credentials(
 ) -> str:
     """Create temporary credentials, and return them as the XML element `Credentials`.
 
-    They expire no later than the caller's access key. `Session` describes the arguments.
+    They expire no later than the caller's access key or sign-in. `Session` describes the arguments.
     """
     key = await request.caller_long_term_key()
     made, now = new_temporary_credentials(), int(request.services.now())
@@ -130,6 +130,8 @@ async def issue_temporary_credentials(
     if key is not None:
         parent, mark = request.services.keyring.secret_fingerprint(key.principal)
         expires_s = int(min(expires_s, key.expires_at))
+    elif (signed_in := request.call.principal.session) is not None:  # or a chain of roles would outlast the sign-in
+        expires_s = min(expires_s, signed_in.expires_s)
     about = (claims, attributes.tags, attributes.transitive, attributes.source_identity, ldap, web)
     session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider, *about)
     return group(

@@ -88,9 +88,8 @@ async def test_400_groups_may_come_from_the_token_or_from_user_info(issuer) -> N
             facts = (await sign_in(ann, issuer)).json
             assert (facts["name"], facts["role"]) == ("ann@example.com", role)
         issuer.user_info["sub"] = "18"
-        message = refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
-        assert "the claim groups is missing" in message
-        assert message.endswith("the UserInfo response is about another user")
+        message = refused(await sign_in(ann, issuer), 503, "IssuerUnavailable")["message"]
+        assert "the UserInfo response is about another user" in message
         issuer.claims["groups"] = groups * 4
         assert "the maximum is 100000" in failure(await sign_in(ann, issuer))
 
@@ -122,20 +121,13 @@ async def test_a_failure_of_user_info_lifts_no_restriction(issuer) -> None:
         for statements, expected in (
             ([allow, deny | {"Condition": {"StringEquals": left}}], [200, 403, 503]),
             ([allow | {"Condition": allow["Condition"] | {"StringNotEquals": left}}], [200, 403, 503]),
-            ([allow, deny | {"Condition": {"StringEquals": left | {f"{provider}:sub": "18"}}}], [200, 200, 200]),
-            ([allow, allow | {"Condition": {"StringEquals": left}}], [200, 200, 200]),
+            ([allow], [200, 200, 503]),
         ):
             document = json.dumps({"Statement": statements})
             await root.done("UpdateAssumeRolePolicy", RoleName="staff", PolicyDocument=document)
             for info, status in zip(({"sub": "17"}, {"sub": "17", "state": "left"}, None), expected, strict=True):
                 issuer.user_info = info
                 assert (await sign_in(ann, issuer)).status == status, (statements, info)
-        guests = {"StringLike": {f"{provider}:email": "guest*"}}
-        document = json.dumps({"Statement": {"Effect": "Deny", "Action": "s3:*", "Resource": "*", "Condition": guests}})
-        await root.done("PutRolePolicy", RoleName="staff", PolicyName="guests", PolicyDocument=document)
-        assert "lacks (email)" in refused(await sign_in(ann, issuer), 503, "IssuerUnavailable")["message"]
-        issuer.claims["email"] = "ann@example.com"
-        assert (await sign_in(ann, issuer)).status == 200
 
 
 def test_the_claims_of_user_info_are_bound_to_their_token() -> None:

@@ -43,7 +43,7 @@ class Issuer(ThreadingHTTPServer):
         self.bearer = self.secret = ""
         self.secret_in_form = False
         self.claims: dict[str, object] = {"sub": "ann"}
-        self.user_info: dict[str, object] | None = None
+        self.user_info: dict[str, object] | None = {}
         self.discovery["userinfo_endpoint"] = f"{origin}/userinfo"
         self._codes: dict[str, dict[str, str]] = {}
 
@@ -84,7 +84,7 @@ class _Handler(BaseHTTPRequestHandler):
             "/keys": {"keys": [KEY.as_dict(private=False)]},
         }
         if self.headers["authorization"] == "Bearer access" and self.server.user_info is not None:
-            documents["/userinfo"] = self.server.user_info
+            documents["/userinfo"] = {"sub": self.server.claims.get("sub")} | self.server.user_info
         if self.server.bearer and self.headers["authorization"] != f"Bearer {self.server.bearer}":
             self.send_error(401)
         elif self.path.startswith("/authorization?"):

@@ -1,5 +1,6 @@
 """Issuers that give policies without a role, as MinIO's variables describe them."""
 
+import math
 import time
 from contextlib import asynccontextmanager
 from datetime import datetime
@@ -14,11 +15,13 @@ from api.operator.minio.config.variables import MinioVariables
 from cluster.config import S3Config
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig, why_oidc_invalid
+from metaraft.protocol.iam.queries import GetIdentity
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.operator.console.issuer_sign_in import PAGE, sign_in
 from tests.api.operator.minio.admin.client import Admin
 from tests.api.protocols.iam.issuer import running_issuer, token_of
 from tests.api.protocols.s3.signed_client import Client
+from tests.api.users import operator
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 
 
@@ -54,7 +57,7 @@ async def assume(cluster, token, **more):
         cluster, *(found.findtext(".//{*}" + one) for one in ("AccessKeyId", "SecretAccessKey", "SessionToken"))
     )
     lasts_s = datetime.fromisoformat(found.findtext(".//{*}Expiration")).timestamp() - time.time()
-    assert lasts_s == pytest.approx(more.get("DurationSeconds", 3600), abs=600)
+    assert lasts_s == pytest.approx(min(more.get("DurationSeconds", 3600), 12 * 3600), abs=600)
     return made
 
 
@@ -145,6 +148,20 @@ async def test_an_access_key_has_the_permissions_of_the_last_sign_in_until_its_u
         [listed] = (await Admin(cluster)("GET idp/openid/list-access-keys-bulk", users="ann"))[0]["users"]
         await cluster.call("DELETE", f"/users/{listed['minioAccessKey']}", app=cluster.apps.operator)
         assert await permissions(key) == ""
+
+
+async def test_an_access_key_ends_with_its_sign_in_unless_root_extends_it(issuer):
+    async def expiry():
+        found = await cluster.apps.meta.read(GetIdentity(made["AccessKeyId"]), deadline=math.inf)
+        return found.key.expires_ms / 1000
+
+    issuer.claims["policy"] = "readwrite"
+    async with cluster_for(issuer) as cluster:
+        await sign_in(ann := Person(cluster), issuer, issuer.url.rstrip("/"))
+        made = (await ann.done("CreateAccessKey"))["AccessKey"]
+        assert time.time() < await expiry() <= time.time() + 12 * 3600
+        await operator(cluster, "PUT", f"/keys/{made['AccessKeyId']}", {"expires": None})
+        assert await expiry() == 0
 
 
 def test_settings_that_leave_the_permissions_in_doubt_are_refused():
