@@ -27,7 +27,7 @@ from api.core.access.policies.condition_keys import oidc_provider_name
 from api.core.access.policies.decision import Caller
 from api.core.access.policies.document import Policy, parse
 from api.core.access.policies.faults import PolicyFault
-from api.core.access.policies.lint import lint
+from api.core.access.policies.lint import lint, parse_new_policy
 from api.core.access.policies.statements import Kind
 from api.core.access.principal import ANONYMOUS, Context, Principal
 from api.core.operations.commits import read
@@ -198,7 +198,7 @@ def _policy_kind(query: Mapping[str, str]) -> Kind:
 
 def _parse_user_or_trust_policy(document: bytes, kind: Kind) -> Policy:
     try:
-        return parse(document, kind)
+        return parse_new_policy(document, kind)
     except Refused as error:
         if kind == "trust" or (error.detail or {}).get("element") != "Principal":
             raise

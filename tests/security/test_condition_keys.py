@@ -1,9 +1,13 @@
 """A condition holds however a request spells or names what it is about, in S3 and in the REST API (S19, S20)."""
 
 import json
+import time
+from types import SimpleNamespace
 
 import pytest
 
+from api.protocols.s3.permissions.condition_keys import request_condition_keys
+from api.runtime.http.messages import Request
 from api.runtime.server.port import TimeLimitedRequestBody
 from tests.api.protocols.s3 import browser_forms
 from tests.api.protocols.s3.local_dialect import md5
@@ -137,6 +141,13 @@ async def test_links_and_forms_have_the_age_of_their_signature() -> None:
             link = await on.anonymous("GET", on.bob.presign("GET", "/anns/k"))
             form = await on.anonymous("POST", "/anns", browser_forms.body(bobs_form(on, {"key": "f"}), b"x"), FORM)
             assert (link.status, form.status) == statuses
+
+
+def test_a_link_of_version_2_is_older_than_any_limit() -> None:
+    signature = SimpleNamespace(kind="REST-QUERY-STRING", version="AWS", signed_at=None)
+    request = Request("GET", b"/b/k", b"", {}, None, 0, "10.0.0.1", "id", 0)
+    facts = request_condition_keys(request, "GetObject", {}, signature, time.time())
+    assert int(facts["s3:signatureage"]) > 50 * 365 * 86_400_000
 
 
 async def test_the_body_of_a_refused_request_is_not_asked_for(monkeypatch) -> None:

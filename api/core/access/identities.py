@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
+from weakref import WeakValueDictionary
 
 import msgspec
 from blake3 import blake3
@@ -55,16 +56,23 @@ _decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
 _decode_block = msgspec.msgpack.Decoder(PublicAccessBlock).decode
 
 
+_in_use = WeakValueDictionary[tuple[str, Kind, str], Policy]()
+"""The compiled policies that any caller or bucket still has, which can be many more than the cache holds."""
+
+
 @lru_cache(maxsize=1024)
 def compile_stored_policy(stored: str, kind: Kind, bucket: str = "") -> Policy:
     """Compile a stored policy, with a cache. Raises Corrupt if the policy is invalid, because it was valid when it was
     stored."""
+    if (policy := _in_use.get((stored, kind, bucket))) is not None:
+        return policy
     document, *incarnations = stored.split(_SEPARATOR)
     try:
         policy = parse(document, kind, bucket)
     except Refused as error:
         raise Corrupt("BadPolicy", f"a stored policy is not valid: {error.message}") from error
-    return policy.bind(tuple(incarnations)) if incarnations else policy
+    policy = _in_use[stored, kind, bucket] = policy.bind(tuple(incarnations)) if incarnations else policy
+    return policy
 
 
 def encode_stored_policy(document: str, incarnations: tuple[str, ...]) -> str:

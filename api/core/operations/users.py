@@ -19,7 +19,7 @@ from api.core.access.identities import principal_with_policies
 from api.core.access.keyring import Keyring
 from api.core.access.permissions import POLICY_NAME, BucketPermission, Grant, Permissions, build_permissions_policy
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
-from api.core.access.policies.document import parse
+from api.core.access.policies.lint import parse_new_policy
 from api.core.access.principal import Context
 from api.core.operations.commits import commit, read
 from api.core.operations.names import is_possible_bucket_name
@@ -345,7 +345,7 @@ def _access_key_policy(new: NewAccessKeyParameters) -> str:
     (MalformedPolicy, InvalidArgument)."""
     if new.permissions is not None:
         return _policy_document(new.permissions, POLICY_CHARACTERS_MAX)
-    return parse(new.policy, "identity").text if new.policy else ""
+    return parse_new_policy(new.policy, "identity").text if new.policy else ""
 
 
 def _policy_document(permissions: Permissions, characters_max: int) -> str:

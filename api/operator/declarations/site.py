@@ -8,7 +8,8 @@ import msgspec
 import trio
 
 from api.core.access.call import Call
-from api.core.access.policies.document import Policy, parse
+from api.core.access.policies.document import Policy
+from api.core.access.policies.lint import parse_new_policy
 from api.core.access.policies.statements import Kind
 from api.core.access.principal import Principal, account_id
 from api.core.operations.buckets import Buckets
@@ -115,7 +116,7 @@ class TargetCluster:
         with suppress(*UNDECODABLE):  # leave invalid JSON to the policy parser, which reports the line
             document = msgspec.json.format(document, indent=-1)  # white space counts against the size limit
         return await Accounts(self.meta, self.root).bind_policy_to_principal_ids(
-            parse(document, kind, bucket), self.new_call()
+            parse_new_policy(document, kind, bucket), self.new_call()
         )
 
     def format_policy(self, stored: str) -> str:

@@ -29,7 +29,14 @@ from api.core.access.policies.acl import ACL_ACTIONS, DELETE_ACTIONS
 from api.core.access.policies.actions import ACTIONS
 from api.core.access.policies.document import Policy
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY, MatchLevel, PrincipalNames, arn_with_unique_id
+from api.core.access.policies.principals import (
+    ANONYMOUS_ID,
+    ANY_NAME,
+    EVERYBODY,
+    MatchLevel,
+    PrincipalNames,
+    arn_with_unique_id,
+)
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.access.policies.statements import Statement
 from metaraft.protocol.iam.model import (
@@ -123,7 +130,7 @@ class Caller:
         return f"{self.account_id} {arn_with_unique_id(self.arn, self.incarnation)}"
 
     def _names_for_arn(self, arn: str) -> frozenset[str]:
-        return frozenset({arn, arn_with_unique_id(arn, self.incarnation)})
+        return frozenset({arn, *(arn_with_unique_id(name, self.incarnation) for name in (arn, ANY_NAME))})
 
     @cached_property
     def context(self) -> Context:

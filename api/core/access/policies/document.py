@@ -25,6 +25,7 @@ from api.core.access.policies.json_text import (
 )
 from api.core.access.policies.patterns import Context
 from api.core.access.policies.principals import (
+    ANY_NAME,
     EVERYBODY,
     PrincipalNames,
     arn_with_unique_id,
@@ -105,18 +106,18 @@ class Policy:
         `user_and_role_names`.
 
         An Allow, or an exception from a Deny, then does not apply to a later user or role with the same name. A Deny
-        still applies to everybody who has the name.
+        still applies to everybody who has the name, and also to the user under another name.
         """
-        bound = {
-            name: arn_with_unique_id(name, each)
-            for name, each in zip(self.user_and_role_names, incarnations, strict=True)
-        }
-        statements = tuple(
-            replace(statement, principals=frozenset(bound.get(name, name) for name in statement.principals))
-            if statement.allows != statement.except_principals
-            else statement
-            for statement in self.statements
-        )
+        ids = dict(zip(self.user_and_role_names, incarnations, strict=True))
+
+        def bind_names(statement: Statement) -> frozenset[str]:
+            names = statement.principals
+            if statement.allows != statement.except_principals:
+                return frozenset(arn_with_unique_id(name, ids[name]) if name in ids else name for name in names)
+            users = (name for name in names & ids.keys() if name.split(":", 5)[5].startswith("user/"))
+            return names | {arn_with_unique_id(ANY_NAME, ids[name]) for name in users}
+
+        statements = tuple(replace(statement, principals=bind_names(statement)) for statement in self.statements)
         return Policy(self.text, statements, incarnations, self.translation)
 
 

@@ -1,7 +1,7 @@
 """Finds the parts of a valid policy that do not have the effect that their author expects. Does no I/O.
 
-As in AWS, a policy with a misspelled action, or with a condition key that no request has, is stored without an error. A
-Deny that depends on such a part then denies either nothing or everything.
+As in AWS, an Allow with a misspelled action, or with a condition key that no request has, is stored, and gets a
+warning. Unlike AWS, `parse_new_policy` refuses a restriction that a typo would void.
 """
 
 import re
@@ -16,11 +16,13 @@ from api.core.access.policies.condition_keys import (
     SUPPLIED_KEYS,
     actions_with_condition_key,
     generic_condition_key_name,
+    is_known_condition_key,
     spelling_hint,
 )
-from api.core.access.policies.document import Policy, statement_label
+from api.core.access.policies.document import Policy, parse, statement_label
 from api.core.access.policies.faults import PolicyFault, format_json_value
 from api.core.access.policies.statements import Kind, Statement, check_actions_fit_resources
+from cluster.errors import Refused
 
 WARNINGS_MAX = 50
 """The maximum number of warnings about one policy. It is limited because each search for a similar action takes
@@ -30,6 +32,32 @@ _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MISPLACED_BUCKET = re.compile(r"arn:[^:]*:s3:(?!\**:\**:)")
 """Matches an S3 ARN with a region or an account, which no bucket's ARN has. A missing colon puts the bucket's name into
 one of those fields."""
+
+
+def parse_new_policy(document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
+    """Parse a policy that is about to be stored. Raises the errors of `parse`, also if a typo voids a restriction."""
+    policy = parse(document, kind, bucket)
+    for statement in () if policy.translation else policy.statements:
+        try:
+            _check_restriction(statement)
+        except PolicyFault as fault:
+            label = statement_label(statement.number, statement.sid)
+            raise Refused("MalformedPolicy", f"{label} would not restrict what it names: {fault}") from None
+    return policy
+
+
+def _check_restriction(statement: Statement) -> None:
+    of_s3 = [name for name in statement.written_actions if name.lower().startswith("s3:")]
+    if statement.allows == statement.except_actions:
+        for name in of_s3:
+            expand_action_pattern_strictly(name)
+    if statement.allows:
+        return
+    for key in sorted(statement.keys - MINIO_ONLY_KEYS):
+        if key.startswith(("s3:", "aws:")) and not is_known_condition_key(key):
+            raise PolicyFault(f"{format_json_value(key)} is not a condition key{spelling_hint(key)}")
+    if len(of_s3) == len(statement.written_actions) and not (statement.except_actions or statement.except_resources):
+        check_actions_fit_resources(of_s3, [_VARIABLE.sub("*", one) for one in statement.written_resources], each=False)
 
 
 def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:

@@ -4,8 +4,8 @@ Each principal has one canonical name, however a policy writes it: `123456789012
 role or session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `*` for everybody.
 
 The name of a deleted user or role can be reused. So a stored policy is bound to the incarnations (unique ids) of the
-users and roles that it lists. A caller therefore has two names: its ARN, and its ARN with its incarnation
-(`arn_with_unique_id`).
+users and roles that it lists. A caller therefore has three names: its ARN, its ARN with its incarnation
+(`arn_with_unique_id`), and that incarnation under `ANY_NAME`, by which a restriction follows a renamed user.
 
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
@@ -18,6 +18,8 @@ from typing import Literal
 from api.core.access.policies.faults import PolicyFault, format_json_value
 
 EVERYBODY = "*"
+
+ANY_NAME = "user"
 
 ANONYMOUS_ID = "anonymous"
 """The value of `aws:PrincipalAccount` and `aws:userid` for a request without credentials."""

@@ -1,7 +1,8 @@
 """Reads, validates and compiles the statements of a policy.
 
 S3 refuses a bucket policy with an unknown action or condition key, or with an action that applies to none of its
-resources. IAM stores such policies, and the unknown parts match nothing; `lint` finds these parts.
+resources. IAM stores such policies, and the unknown parts match nothing; `lint` finds these parts, and
+refuses them in a new Deny.
 """
 
 import re

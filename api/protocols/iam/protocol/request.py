@@ -9,7 +9,8 @@ from api.core.access.call import Call
 from api.core.access.keyring import CachedKey, Keyring
 from api.core.access.policies.condition_keys import entity_tag_condition_keys, request_tag_condition_keys
 from api.core.access.policies.decision import Caller
-from api.core.access.policies.document import Policy, parse
+from api.core.access.policies.document import Policy
+from api.core.access.policies.lint import parse_new_policy
 from api.core.access.policies.statements import Kind
 from api.core.access.principal import ConditionValues
 from api.core.operations.commits import commit, read
@@ -165,7 +166,7 @@ class IamRequest:
     def policy_parameter(self, name: str, kind: Kind = "identity") -> Policy:
         """Parse and validate a parameter that contains a policy document to store. Also raises the errors of
         `parse`."""
-        return parse(self.required_parameter(name), kind)
+        return parse_new_policy(self.required_parameter(name), kind)
 
     # ---- pagination
 

@@ -45,8 +45,8 @@ def request_condition_keys(
     facts = common_condition_keys(request, now)
     if signature is not None:
         facts["s3:authtype"], facts["s3:signatureversion"] = signature.kind, signature.version
-        if signature.kind != "REST-HEADER" and signature.signed_at is not None:
-            facts["s3:signatureage"] = str(max(0, int((now - signature.signed_at) * 1000)))
+        if signature.kind != "REST-HEADER":  # Version 2 has no signing time, so such a link may have any age
+            facts["s3:signatureage"] = str(max(0, int((now - (signature.signed_at or 0)) * 1000)))
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
     if operation in ("DeleteBucketCors", "ListenBucketNotification"):

@@ -36,6 +36,8 @@ def test_a_name_passes_on_only_its_restrictions(effect: str, element: str, meant
     ).statements
     callers = [Caller("user", "id", NUMBER, ARN, incarnation=each) for each in ("old", "new")]
     assert {caller.incarnation for caller in callers if statement.covers_principal(caller.principal_names)} == meant
+    renamed = Caller("user", "id", NUMBER, f"{ARN}-married", incarnation="old")
+    assert statement.covers_principal(renamed.principal_names) == (effect == "Deny")
 
 
 async def test_a_new_user_has_a_grant_only_after_the_policy_is_set_again() -> None:
