@@ -127,13 +127,7 @@ async def a_host_whose_folder_is_unknown_is_down(patch):
 @breaks("level", "these safety fixes wait for it: a lock holds; a fence holds", "level --raise 8", "advice")
 async def a_higher_level_is_available(patch):
     patch.setitem(SAFETY_FIXES, LEVEL_MIN + 1, ("a lock holds", "a fence holds"))
-    async with watched() as w:
-        status = w.cluster.apps.meta.status
-
-        async def with_higher_level():
-            return [replace(one, level_max=LEVEL_MIN + 1) for one in await status()]
-
-        patch.setattr(w.cluster.apps.meta, "status", with_higher_level)
+    async with watched(level=LEVEL_MIN) as w:
         yield w
 
 
