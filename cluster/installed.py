@@ -14,6 +14,9 @@ from contextlib import contextmanager, suppress
 from typing import NoReturn
 lazy import subprocess
 
+from cluster.exit_codes import CommandExit
+from cluster.imports import lazy_imports
+
 VERSION_REPLACED_MESSAGE = "another version was installed, so this process restarts"
 
 # This package stands for all five Trilith packages in the version check, because they are installed together.
@@ -89,6 +92,19 @@ def install_import_version_guard(restart: Callable[[], NoReturn] | None) -> None
         inherited[0].restart = restart
     else:
         sys.meta_path.insert(0, _ImportGuard(restart))
+
+
+def run_like_a_command(main: Callable[[], object]) -> None:
+    """Call `main` in the lazy import mode, and exit if an import would mix two installed versions."""
+    install_import_version_guard(_exit_after_installation)
+    with lazy_imports():
+        main()
+
+
+def _exit_after_installation() -> NoReturn:
+    message = "another version of Trilith was installed while this command ran; check its effect, and run it again"
+    sys.stderr.write(f"trilith: {message}\n")
+    sys.exit(CommandExit.UNKNOWN)
 
 
 @contextmanager

@@ -24,8 +24,8 @@ STARTED_SHARE = 0.9
 _SHARED_BYTES = 48 * MIB
 """The memory of the supervisor and of the modules that its forks share (measured)."""
 
-_COMMAND_BYTES = 40 * MIB
-"""The memory reserved for a command, a health check or a node's child process, and for cached code (measured)."""
+_COMMAND_BYTES = 52 * MIB
+"""The memory reserved for a command or a node's child process. A full backup is the largest of these (measured)."""
 
 _KERNEL_BYTES = 12 * MIB
 """The memory reserved for page tables and for the code that is being executed."""

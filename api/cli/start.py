@@ -1,11 +1,9 @@
 """Starts the `trilith` command, and decides how it imports its modules (`cluster.imports`)."""
 
 import sys
-from typing import NoReturn
 
-from cluster.exit_codes import CommandExit
-from cluster.imports import import_server_core, lazy_imports
-from cluster.installed import install_import_version_guard
+from cluster.imports import import_server_core
+from cluster.installed import run_like_a_command
 lazy from api.cli.main import main
 
 SERVING_COMMANDS = frozenset({"up", "server", "join", "autojoin", "edge", "chaos"})
@@ -20,12 +18,4 @@ def run_command() -> None:
         import_server_core()
         main()
     else:
-        install_import_version_guard(_exit_after_installation)
-        with lazy_imports():
-            main()
-
-
-def _exit_after_installation() -> NoReturn:
-    message = "another version of Trilith was installed while this command ran; check its effect, and run it again"
-    sys.stderr.write(f"trilith: {message}\n")
-    sys.exit(CommandExit.UNKNOWN)
+        run_like_a_command(main)

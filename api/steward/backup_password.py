@@ -158,8 +158,8 @@ def _is_well_known(password: str) -> bool:
 
 @lru_cache(16)
 def _derive_key(password: bytes, salt: bytes) -> x25519.X25519PrivateKey:
-    # This takes 16 MiB, which the smallest memory limit has left. `p` multiplies the time without adding memory.
-    seed = hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=8, dklen=_KEY_BYTES)
+    # This takes 8 MiB, as a chunk does, so it fits the smallest memory limit. `p` adds time but no memory.
+    seed = hashlib.scrypt(password, salt=salt, n=2**13, r=8, p=20, dklen=_KEY_BYTES)
     return x25519.X25519PrivateKey.from_private_bytes(seed)
 
 

@@ -122,8 +122,8 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
 
 @pytest.mark.soak
 @each_server
-def test_full_backups_during_bursts_fit_into_64_mib_more(engine, image, mib, folders, options):
-    container, load = start_server(engine, image, mib + 64, folders, options)
+def test_full_backups_during_bursts_fit_the_limit(engine, image, mib, folders, options):
+    container, load = start_server(engine, image, mib, folders, options)
     load.burst(load.put, "burst", 4, 32 * MIB)
     with unharmed(container), ThreadPoolExecutor(1) as thread:
         running = thread.submit(load.run, "burst")

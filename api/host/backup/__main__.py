@@ -6,12 +6,13 @@
 import sys
 from pathlib import Path
 
-from api.host.backup.add import add_backup_run
-from api.host.backup.termination import interrupted_by_sigterm
-from api.host.backup.upkeep import repeat_upkeep
-from cluster.config import FILE_NAME, load
 from cluster.errors import TrilithError, suppress_refused
-from cluster.log import log_only_errors
+from cluster.installed import run_like_a_command
+lazy from api.host.backup.add import add_backup_run
+lazy from api.host.backup.termination import interrupted_by_sigterm
+lazy from api.host.backup.upkeep import repeat_upkeep
+lazy from cluster.config import FILE_NAME, load
+lazy from cluster.log import log_only_errors
 
 
 def main(folder: str, destination: str, keep: str) -> None:
@@ -30,4 +31,4 @@ def main(folder: str, destination: str, keep: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    run_like_a_command(lambda: main(*sys.argv[1:]))

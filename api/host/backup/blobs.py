@@ -2,6 +2,8 @@
 
 Does no I/O, and is deterministic apart from the random salt. The authentication tag of a blob also covers its subject,
 such as the name of its file, so that one blob cannot be substituted for another.
+
+Content in a writable buffer is encrypted and decrypted in place, so that a chunk of 8 MiB is in memory only once.
 """
 
 import os
@@ -11,7 +13,7 @@ from collections.abc import Buffer, Mapping
 
 from blake3 import blake3
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algorithms, modes
 
 from cluster.errors import Corrupt, Refused
 from cluster.sealing import key_id
@@ -23,17 +25,21 @@ _HEAD_BYTES = _FIELDS.size + 4
 _TAG_BYTES = 16
 _KEY_CONTEXT = "trilith 2026 backup blob v1"
 _NONCE = bytes(12)  # a fixed nonce is safe, because each blob has its own key
+_PIECE_BYTES = 256 * 1024
 
 OVERHEAD_BYTES = _HEAD_BYTES + _TAG_BYTES
 
 
 def encode(content: bytes | bytearray, subject: str, cluster_key: bytes | None) -> list[Buffer]:
-    """Encode `content` as a blob, and return the buffers to write. The blob is encrypted if `cluster_key` is given."""
+    """Encode `content` as a blob, and return the buffers to write. The blob is encrypted if `cluster_key` is given,
+    which overwrites a bytearray."""
     salt = os.urandom(16) if cluster_key else b""
     head = _FIELDS.pack(FORMAT, bool(cluster_key), key_id(cluster_key) if cluster_key else b"", salt, len(content))
     head += zlib.crc32(head).to_bytes(4)
     if cluster_key:
-        return [head, _cipher(cluster_key, salt).encrypt(_NONCE, content, head + subject.encode())]
+        encryptor = _cipher(cluster_key, salt, None).encryptor()
+        encryptor.authenticate_additional_data(head + subject.encode())
+        return [head, _transform(encryptor, memoryview(content)), encryptor.tag]
     return [head, content, _checksum(head + subject.encode(), content)]
 
 
@@ -52,8 +58,10 @@ def blob_length(data: memoryview) -> int:
     return int(size) + OVERHEAD_BYTES
 
 
-def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_be_plain: bool) -> bytes:
+def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_be_plain: bool) -> memoryview:
     """Verify a blob, decrypt it if necessary, and return its content. `keys` maps key ids to cluster keys.
+
+    The content may be a part of `blob`, which is overwritten if it is writable.
 
     Raises Corrupt (BackupDamaged) if the blob is damaged. Raises Refused: BackupFormat if its format is unknown or it
     must be encrypted and is not, and NoClusterKey if its key is not in `keys`.
@@ -62,6 +70,7 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
         raise backup_damaged_error(f"the data has {len(blob)} bytes instead of the expected {blob_length(blob)}")
     _, is_encrypted, needed, salt, _ = _FIELDS.unpack_from(blob)
     covered = bytes(blob[:_HEAD_BYTES]) + subject.encode()
+    content, tag = blob[_HEAD_BYTES:-_TAG_BYTES], bytes(blob[-_TAG_BYTES:])
     if not is_encrypted:
         if not may_be_plain:
             raise Refused(
@@ -69,7 +78,7 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
                 "it is not encrypted, as a backup in a bucket must be; if this backup was copied from a folder, "
                 "copy it back to a folder",
             )
-        if _checksum(covered, content := bytes(blob[_HEAD_BYTES:-_TAG_BYTES])) == blob[-_TAG_BYTES:]:
+        if _checksum(covered, content) == tag:
             return content
         raise backup_damaged_error("its checksum is wrong")
     if needed not in keys:
@@ -77,8 +86,10 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
             "NoClusterKey",
             f"it needs the cluster key {needed.hex()}; supply it with --password-file or --cluster-key-file",
         )
+    decryptor = _cipher(keys[needed], salt, tag).decryptor()
+    decryptor.authenticate_additional_data(covered)
     try:
-        return _cipher(keys[needed], salt).decrypt(_NONCE, blob[_HEAD_BYTES:], covered)
+        return _transform(decryptor, content)
     except InvalidTag:
         raise backup_damaged_error("its checksum is wrong") from None
 
@@ -87,8 +98,18 @@ def backup_damaged_error(reason: str) -> Corrupt:
     return Corrupt("BackupDamaged", reason)
 
 
-def _cipher(cluster_key: bytes, salt: bytes) -> AESGCM:
-    return AESGCM(blake3(cluster_key + salt, derive_key_context=_KEY_CONTEXT).digest())
+def _cipher(cluster_key: bytes, salt: bytes, tag: bytes | None) -> Cipher[modes.GCM]:
+    key = blake3(cluster_key + salt, derive_key_context=_KEY_CONTEXT).digest()
+    return Cipher(algorithms.AES(key), modes.GCM(_NONCE, tag))
+
+
+def _transform(context: CipherContext, source: memoryview) -> memoryview:
+    """Encrypt or decrypt `source`, in place if it is writable. Raises InvalidTag if it fails to decrypt."""
+    target = memoryview(bytearray(len(source))) if source.readonly else source
+    for start in range(0, len(source), _PIECE_BYTES):
+        target[start : start + _PIECE_BYTES] = context.update(source[start : start + _PIECE_BYTES])
+    context.finalize()
+    return target
 
 
 def _checksum(covered: bytes, content: Buffer) -> bytes:

@@ -14,11 +14,12 @@ import threading
 from collections.abc import Buffer, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from itertools import chain, count, groupby
+from operator import attrgetter
 from typing import NamedTuple
 
 from api.host.backup import blobs
 from api.host.backup.destination import Destination
-from api.host.backup.stores import FolderStore
+from api.host.backup.stores import FILE_BYTES_MAX, FolderStore
 from api.host.backup.streams import map_in_threads, pack_concurrency
 from api.operator.admin.chunk_files import ChunkContent
 from chunkd.protocol.chunk_format import ID_BYTES, compute_id_and_hashes
@@ -44,6 +45,7 @@ _ENTRY = struct.Struct(">12sII32s")
 _PACK_ID_BYTES = 12
 _PACK_NAME = re.compile(r"packs/([0-9a-f]{5})/([0-9a-f]{19})")
 _SUBJECT = "chunk"
+_SMALL_SPAN_BYTES = 2 * MIB
 
 
 class IndexEntry(NamedTuple):
@@ -57,6 +59,14 @@ class IndexEntry(NamedTuple):
     @property
     def end(self) -> int:
         return self.offset + self.size + blobs.OVERHEAD_BYTES
+
+
+class _ChunkView(NamedTuple):
+    """A verified chunk whose `data` is a part of the bytes that were read from its pack."""
+
+    chunk_id: bytes
+    hashes: bytes
+    data: memoryview
 
 
 class ChunkSelection(NamedTuple):
@@ -183,15 +193,24 @@ class ChunkCatalog:
         )
 
     def read_chunks(self, entries: Sequence[IndexEntry]) -> list[ChunkContent]:
-        """Read several chunks of one pack with one request. `entries` must be sorted by offset. Damaged chunks are left
-        out."""
+        """Read several chunks of one pack. `entries` must be sorted by offset. Damaged chunks are left out."""
+        return self._map_chunks(entries, lambda one: ChunkContent(one.chunk_id, one.hashes, bytes(one.data)))
+
+    def _map_chunks[T](self, entries: Sequence[IndexEntry], function: Callable[[_ChunkView], T]) -> list[T]:
+        """Apply `function` to each intact chunk. A pack takes one request, or several if memory is short."""
+        span_bytes = FILE_BYTES_MAX if pack_concurrency() > 1 else _SMALL_SPAN_BYTES
+        # A chunk that is larger than a span is alone in its group, because it begins and ends in different spans.
+        spans = groupby(entries, lambda entry: (entry.offset // span_bytes, entry.end // span_bytes))
+        return [result for _, some in spans for result in map(function, self._read_span([*some]))]
+
+    def _read_span(self, entries: Sequence[IndexEntry]) -> list[_ChunkView]:
         destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
         try:
             data = memoryview(destination.fetch_file_range(name, start, entries[-1].end))
         except Corrupt:
             # Retry each chunk separately, so that a bad sector loses only one chunk.
             is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
-            return [content for entry in entries for content in self.read_chunks([entry])] if is_divisible else []
+            return [content for entry in entries for content in self._read_span([entry])] if is_divisible else []
         found = ((entry, self._decode_chunk(data[entry.offset - start : entry.end - start])) for entry in entries)
         good = [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
         if len(good) < len(entries):
@@ -204,7 +223,7 @@ class ChunkCatalog:
         def damaged_entries(entries: list[IndexEntry]) -> list[IndexEntry]:
             self._destination.progress.add(sum(entry.size for entry in entries))
             with suppress_refused("InvalidObjectState") if skips_archived else nullcontext():
-                good = {content.chunk_id for content in self.read_chunks(entries)}
+                good = {*self._map_chunks(entries, attrgetter("chunk_id"))}
                 return [entry for entry in entries if entry.chunk_id not in good]
             return []
 
@@ -224,8 +243,8 @@ class ChunkCatalog:
     # ---- writing (thread-safe)
 
     def write_pack(self, chunks: Iterable[tuple[bytes, bytes | bytearray]]) -> None:
-        """Write one pack with these chunks, given as pairs of id and content. Call `write_index` after the last
-        pack."""
+        """Write one pack with these chunks, given as pairs of id and content. A bytearray is overwritten. Call
+        `write_index` after the last pack."""
         pack_id = next(self._numbers).to_bytes(4) + os.urandom(_PACK_ID_BYTES - 4)
         entries: list[IndexEntry] = []
         pieces: list[Buffer] = []
@@ -286,11 +305,11 @@ class ChunkCatalog:
         self._destination.damaged.pop(pack_name(pack_id), None)
         return entries
 
-    def _decode_chunk(self, blob: memoryview) -> ChunkContent | None:
+    def _decode_chunk(self, blob: memoryview) -> _ChunkView | None:
         try:
             data = self._destination.decode(blob, _SUBJECT)
         except (Corrupt, Refused) as error:
             if error.code not in self._skipped_error_codes:
                 raise
             return None
-        return ChunkContent(*compute_id_and_hashes(data), data)
+        return _ChunkView(*compute_id_and_hashes(data), data)

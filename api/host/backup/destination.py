@@ -141,7 +141,7 @@ class Destination:
         assert self.own_keys is not None, "a destination in a bucket is never opened without a cluster key"
         return blobs.encode(content, subject, self.own_keys.current)
 
-    def decode(self, blob: memoryview, subject: str) -> bytes:
+    def decode(self, blob: memoryview, subject: str) -> memoryview:
         try:
             return blobs.decode(blob, subject, self.keys, may_be_plain=not self.is_encrypted)
         except Refused as error:
@@ -160,6 +160,9 @@ class Destination:
 
     def read(self, name: str) -> bytes:
         """Read a file that consists of one blob, and return the verified content."""
+        return bytes(self._read_in_place(name))
+
+    def _read_in_place(self, name: str) -> memoryview:
         if not (data := self.fetch_file_range(name)):
             raise self.record_damage(name, "is missing or empty")
         try:
@@ -169,7 +172,7 @@ class Destination:
         except Refused as error:
             raise Refused(error.code, f"{name} of {self.name} cannot be read: {error.message}") from error
 
-    def fetch_file_range(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
+    def fetch_file_range(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytearray:
         """Read a byte range of a file from the store, with one retry.
 
         The file counts as damaged if both reads fail although the store can still list its files.
@@ -346,7 +349,7 @@ class Destination:
         `PART_BYTES`."""
         inflating = zlib.decompressobj()
         with suppress(zlib.error):
-            part = inflating.decompress(self.read(f"states/{name}.{number}"), PART_BYTES + 1)
+            part = inflating.decompress(self._read_in_place(f"states/{name}.{number}"), PART_BYTES + 1)
             if inflating.eof:
                 return part
         raise self.record_damage(f"states/{name}.{number}", "cannot be decompressed")

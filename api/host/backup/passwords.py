@@ -156,7 +156,7 @@ def _list_files(destination: Destination) -> list[re.Match[str]]:
 def _read_file(destination: Destination, name: str) -> bytes:
     """Return the wrapped keys in a file, or empty bytes if it is damaged."""
     try:
-        return blobs.decode(memoryview(destination.fetch_file_range(name)), name, {}, may_be_plain=True)
+        return bytes(blobs.decode(memoryview(destination.fetch_file_range(name)), name, {}, may_be_plain=True))
     except Corrupt as error:
         destination.record_damage(name, f"cannot be read: {error.message}")
         return b""

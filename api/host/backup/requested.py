@@ -11,16 +11,24 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.names import Name
-from api.host.backup.destination import Destination, RunManifest
-from api.host.backup.locks import Lock
-from api.host.backup.objects import open_backup_run
-from api.host.backup.opening import backup_root_folder, is_bucket_destination, open_destination, scratch_parent_folder
-from api.host.backup.requested_run import add_requested_run
-from api.host.backup.termination import interrupted_by_sigterm
-from api.host.backup.to_bucket import restore_into_bucket
-from api.host.backup.verify import report_backup_damage
-from api.operator.admin.schema import (
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.installed import run_like_a_command
+from cluster.limits import LIST_LIMIT_MAX
+lazy from api.client.names import Name
+lazy from api.host.backup.destination import Destination, RunManifest
+lazy from api.host.backup.locks import Lock
+lazy from api.host.backup.objects import open_backup_run
+lazy from api.host.backup.opening import (
+    backup_root_folder,
+    is_bucket_destination,
+    open_destination,
+    scratch_parent_folder,
+)
+lazy from api.host.backup.requested_run import add_requested_run
+lazy from api.host.backup.termination import interrupted_by_sigterm
+lazy from api.host.backup.to_bucket import restore_into_bucket
+lazy from api.host.backup.verify import report_backup_damage
+lazy from api.operator.admin.schema import (
     BackupDestination,
     BackupGet,
     BackupListing,
@@ -31,12 +39,10 @@ from api.operator.admin.schema import (
     SavedRunFacts,
     SavedRuns,
 )
-from api.runtime.http.timestamps import iso_time_in_seconds
-from api.steward.backups import host_name
-from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Corrupt, Refused, TrilithError
-from cluster.limits import LIST_LIMIT_MAX
-from cluster.log import log_only_errors
+lazy from api.runtime.http.timestamps import iso_time_in_seconds
+lazy from api.steward.backups import host_name
+lazy from cluster.config import FILE_NAME, Config, load
+lazy from cluster.log import log_only_errors
 
 type Request = BackupDestination | BackupLs | BackupGet
 
@@ -114,4 +120,4 @@ def main(folder: str, verb: str, text: str, host: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    run_like_a_command(lambda: main(*sys.argv[1:]))

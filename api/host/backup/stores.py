@@ -5,6 +5,7 @@ import os
 import secrets
 import threading
 import time
+from collections import deque
 from collections.abc import Buffer, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -54,7 +55,7 @@ class BackupStore(Protocol):
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
         """Write a file, atomically and durably."""
 
-    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
+    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytearray:
         """Return the bytes of a file from `start` to `stop`, or empty bytes if the file is missing."""
 
     def files(self, folder: str) -> Iterator[ListedFile]:
@@ -111,16 +112,17 @@ class FolderStore(BackupStore):
         else:
             sync_directory(file.parent)
 
-    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
+    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytearray:
         try:
             with (self._root / name).open("rb") as opened:
                 opened.seek(start)
-                data = opened.read(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
+                data = bytearray(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
+                del data[opened.readinto(data) :]
                 # Data in the operating system's page cache would hide damage on the drive from later reads.
                 os.posix_fadvise(opened.fileno(), start, len(data), os.POSIX_FADV_DONTNEED)
                 return data
         except FileNotFoundError:
-            return b""
+            return bytearray()
 
     def files(self, folder: str) -> Iterator[ListedFile]:
         with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
@@ -174,28 +176,33 @@ class BucketStore(BackupStore):
             self._idle.pop().close()
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
-        data = b"".join(pieces)
-        headers = md5_header(hashlib.md5(data, usedforsecurity=False).digest())  # Object Lock requires Content-MD5
+        md5 = hashlib.md5(usedforsecurity=False)
+        for piece in pieces:
+            md5.update(piece)
         with self._borrow_client() as client:
             client.call_for_headers(
                 "PUT",
                 self._path(name),
-                headers=headers,
-                body=lambda: _ThrottledBody(data, self._wait_for_upload_allowance),
-                size=len(data),
+                headers=md5_header(md5.digest()),  # Object Lock requires Content-MD5
+                body=lambda: _ThrottledBody(pieces, self._wait_for_upload_allowance),
+                size=sum(memoryview(piece).nbytes for piece in pieces),
             )
 
-    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
+    def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytearray:
         attempts = _READ_ATTEMPTS  # the S3 client does not retry a response that breaks off
         while True:
             try:
                 with self._borrow_client() as client:
                     response = client.call("GET", self._path(name), headers={"range": f"bytes={start}-{stop - 1}"})
-                    response.body_bytes_max = FILE_BYTES_MAX
-                    return response.body() if response.status == 206 else response.body()[start:stop]
+                    data = bytearray()
+                    for piece in response.iter_pieces():
+                        data += piece
+                        if len(data) > FILE_BYTES_MAX:
+                            raise Unavailable("BadAnswer", f"{name} has more than {FILE_BYTES_MAX} bytes")
+                    return data if response.status == 206 else data[start:stop]
             except Refused as error:
                 if error.code == "NoSuchKey" or http_status_of(error) == "416":
-                    return b""
+                    return bytearray()
                 raise
             except Unavailable as error:
                 if error.code != "BrokenBody" or not (attempts := attempts - 1):
@@ -302,14 +309,19 @@ class BucketStore(BackupStore):
 
 
 class _ThrottledBody:
-    def __init__(self, data: bytes, allow: Callable[[int], int]) -> None:
-        self._data = data
+    def __init__(self, pieces: Sequence[Buffer], allow: Callable[[int], int]) -> None:
+        self._left = deque(map(memoryview, pieces))
         self._allow = allow
-        self._offset = 0
 
     def read(self, size: int, /) -> bytes:
-        start, self._offset = self._offset, self._offset + self._allow(size)
-        return self._data[start : self._offset]
+        taken, size = [], self._allow(size)
+        while size and self._left:
+            piece = self._left.popleft()
+            if len(piece) > size:
+                self._left.appendleft(piece[size:])
+            taken.append(piece[:size])
+            size -= len(taken[-1])
+        return b"".join(taken)
 
 
 def _require_readable_retention(client: S3Client, path: str) -> None:

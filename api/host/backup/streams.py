@@ -12,7 +12,7 @@ from cluster.machine import memory_bytes
 def pack_concurrency() -> int:
     """Return how many packs a backup processes concurrently.
 
-    Each pack needs about 50 MiB, and the backup may share its memory limit with a server.
+    Each pack needs up to 50 MiB, and the backup may share its memory limit with a server.
     """
     return max(1, min(4, memory_bytes() // (384 * MIB)))
 

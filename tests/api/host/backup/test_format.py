@@ -101,3 +101,12 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
         packs = catalog.select_chunks(destination.chunk_ids(run)).entries_by_pack()
         assert {one.data for entries in packs for one in catalog.read_chunks(entries)} == chunks
         assert (catalog.indexed, len(destination.cluster_keys_for_run(run).previous)) == (len(chunks), 1)
+
+
+@pytest.mark.parametrize("key", [None, KEY])
+def test_a_chunk_is_encoded_and_decoded_without_a_copy(key):
+    content = bytearray(plain := body_of("chunk") * 100)
+    pieces = blobs.encode(content, "a", key)
+    assert (memoryview(pieces[1]).obj is content, content == plain) == (True, key is None)
+    decoded = decode(blob := bytearray(b"".join(pieces)))
+    assert (decoded.obj is blob, decoded == plain) == (True, True)

@@ -284,3 +284,21 @@ async def test_a_run_contains_the_schedule_that_it_sets_and_a_failed_run_sets_no
             await site.add(schedule=schedule)
     async with restored_site(tmp_path) as site:
         assert (await site.record()).schedule == schedule
+
+
+async def test_a_backup_with_little_memory_reads_a_pack_in_spans(tmp_path, monkeypatch):
+    def record_fetch(destination, name, *span, fetch=Destination.fetch_file_range):
+        fetched.append(len(data := fetch(destination, name, *span)) * name.startswith("packs/"))
+        return data
+
+    fetched = []
+    monkeypatch.setattr(catalog, "pack_concurrency", lambda: 1)
+    monkeypatch.setattr(catalog, "_SMALL_SPAN_BYTES", 25_000)
+    monkeypatch.setattr(Destination, "fetch_file_range", record_fetch)
+    async with running_site(tmp_path) as site:
+        await site.put(*"abcdefg")
+        await site.add()
+        flip(*site.files("packs"), 35_000)
+        assert (await site.add()).run.sent_chunks == 1
+        await site.command("backup", "verify", tmp_path, "--read")
+    assert 20_000 < max(fetched) <= 25_000
