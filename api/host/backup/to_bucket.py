@@ -8,7 +8,7 @@
 * A write with the version id `null` deletes the key's null version. So if the bucket has versioning enabled and the key
   has another null version, the write gets a new id.
 * A key is not restored if the bucket would open it to more anonymous requests than the backed-up bucket did, unless
-  `allow_public` is set.
+  `allow_public` is set. Nor is it restored if a lifecycle rule would delete it again within a day.
 """
 
 import time
@@ -137,11 +137,10 @@ def restore_into_bucket(
         command = repr((saved.run.name, name, bucket.bucket_id)).encode()
         record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
         began = _restore_start_revision(record, cluster.call(cluster.admin.read_space).revision)
+        rules = _read_lifecycle_rules(cluster, into) if bucket.lifecycle else None
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
-            done = saved.restore_keys(
-                keys, _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began, reads).restore_key
-            )
-        may_expire = bool(bucket.lifecycle and done.restored) and _has_lifecycle_rule(cluster, into, name.key)
+            restorer = _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began, reads, rules)
+            done = saved.restore_keys(keys, restorer.restore_key)
     if not done.failed:
         with suppress(OSError):
             record.unlink()
@@ -157,19 +156,12 @@ def restore_into_bucket(
             "an older version cannot be inserted below a newer one; restore into a new bucket to get all versions in "
             "order"
         )
-    if may_expire:
-        messages.append(
-            f"the lifecycle rules of {into} use the original dates of the restored objects, "
-            "and may delete the objects again"
-        )
     return replace(done, notes=messages)
 
 
-def _has_lifecycle_rule(cluster: BlockingClusterConnection, bucket: str, prefix: str) -> bool:
-    """Return whether an enabled lifecycle rule may apply to a key with this prefix."""
+def _read_lifecycle_rules(cluster: BlockingClusterConnection, bucket: str) -> Rules | None:
     found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
-    covered = () if found is None else Rules(found, day_ms=1).version_prefixes
-    return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
+    return None if found is None else Rules(found, max(1, round(1000 * cluster.admin.config.timings.lifecycle_day_s)))
 
 
 def _restore_start_revision(record: Path, current: int) -> int:
@@ -237,6 +229,7 @@ class _KeyRestorer:
     began: int
     reads: tuple[AnonymousReads, AnonymousReads] | None
     """The anonymous access in the backup and in the target bucket, or None if private objects may become public."""
+    rules: Rules | None
 
     def restore_key(self, versions: list[ListedVersion]) -> KeyRestoreOutcome:
         key, by_revision = versions[0].key, {one.revision: one for one in versions}
@@ -262,6 +255,10 @@ class _KeyRestorer:
             writes.append((current, OriginalAttributes("", time.time_ns() // 1_000_000, current.etag)))
         for listed in [one for one, _ in writes] + [current] * bool(plan.markers):
             self._require_no_exposure(by_revision[listed.revision], is_current=listed == current)
+        dates = [one.created_ms for listed, one in writes if listed == current] or [current.created_ms] * bool(
+            plan.markers
+        )
+        self._require_no_expiry(by_revision[current.revision], dates)
         newest: ListedVersion | ObjectDone | None = live[0] if live else None
         damage: Corrupt | Refused | None = None
         for listed, original in writes:
@@ -307,6 +304,20 @@ class _KeyRestorer:
                 "WouldBePublic",
                 f"{self.bucket.name} would make this object public, which it was not in the backup; restore it into "
                 "another bucket, or run `trilith backup get` with --allow-public",
+            )
+
+    def _require_no_expiry(self, listed: ListedVersion, dates: list[int]) -> None:
+        """Raise Refused (WouldExpire) if a lifecycle rule would soon delete a saved version that becomes current with
+        the last of these `dates`."""
+        if self.rules is None or listed.delete_marker or not dates:
+            return
+        tags = self.saved.version(self.source, listed).tags
+        due = self.rules.current_version_expiration(listed.key, dates[-1], listed.size, tags)
+        if due is not None and due.due_ms < 1000 * time.time() + self.rules.day_ms:
+            raise Refused(
+                "WouldExpire",
+                f"the lifecycle rule {due.rule_id!r} of {self.bucket.name} would delete this object again within a "
+                "day; change that rule, or restore the object into another bucket",
             )
 
     def _list_live_versions(self, key: str) -> list[ListedVersion]:

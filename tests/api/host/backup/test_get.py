@@ -195,18 +195,25 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
         assert (await get(site, "default/a", "--into", "new", code=8))["newer"] == 1
 
 
-async def test_only_a_lifecycle_rule_for_the_restored_keys_is_named(tmp_path):
+async def test_an_object_that_a_lifecycle_rule_would_delete_again_is_not_reported_as_restored(tmp_path):
+    def expire(when):
+        rule = f"<Status>Enabled</Status><Filter><Prefix>tmp/</Prefix></Filter><Expiration>{when}</Expiration>"
+        rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>".encode()
+        put_object_subresource(s3, "/default", {"lifecycle": ""}, rules)
+
     async with with_s3(tmp_path) as (site, s3):
         await site.put("a", "tmp/b")
         await site.add()
         await site.delete("a", "tmp/b")
-        rule = "<Status>Enabled</Status><Filter><Prefix>tmp/</Prefix></Filter><Expiration><Days>9</Days></Expiration>"
-        rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>".encode()
-        await blocking(put_object_subresource, s3, "/default", {"lifecycle": ""}, rules)
-        assert (await get(site, "default/a", "--into", "default"))["notes"] == []
+        await blocking(expire, "<Date>2020-01-01T00:00:00Z</Date>")
+        done = await get(site, "default", "--into", "default", code=8)
+        assert (done["restored"], [(one["key"], one["code"]) for one in done["failures"]]) == (
+            1,
+            [("tmp/b", "WouldExpire")],
+        )
+        await blocking(expire, "<Days>9</Days>")
         assert (await get(site, "default/t", "--into", "default", code=1))["error"]["code"] == "PartialName"
-        done = await get(site, "default/t", "--partial-name", "--into", "default")
-        assert "may delete the objects again" in done["notes"][0]
+        assert (await get(site, "default/t", "--partial-name", "--into", "default"))["restored"] == 1
 
 
 async def test_a_private_object_goes_into_a_public_bucket_only_if_allowed(tmp_path):
