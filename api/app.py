@@ -234,6 +234,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
         new_bucket_key=config.s3.new_bucket_encryption,
     )
     operations.buckets.awaits_more_disks = nodes.has_disks_to_register
+    operations.buckets.reserved_names = dict.fromkeys(config.s3.websites, keyring.root)
     return DataPath(
         meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer, external.ldap
     )

@@ -38,13 +38,6 @@ def prefix_warning(prefix: str, bucket: str = "") -> str:
     return suffix_warning(prefix)
 
 
-def permissions_warning(resource: str) -> str:
-    """Return a warning if permissions on `BUCKET[/PREFIX]` would cover other keys than the user seems to mean."""
-    prefix = resource.partition("/")[2]
-    wider = f"the permissions on {resource!r} also cover {resource + '2/'!r}; end a folder with a slash"
-    return prefix_warning(prefix) or (wider if prefix[-1:].isalnum() else "")
-
-
 def leading_slash_warning(key: str) -> str:
     """Return a warning if a key to be written starts with a slash, which often comes from an empty shell variable."""
     return f"{key!r} begins with a slash, which is part of the key" if key[:1] == "/" else ""

@@ -759,6 +759,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     policy: dict[str, Any] | None = None
     external: str = ""
+    partial_name: bool | msgspec.UnsetType = msgspec.UNSET
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.access_key!r}, [hidden])"
@@ -788,6 +789,7 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     rights: tuple[BucketPermission, ...] | msgspec.UnsetType = msgspec.UNSET
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     own_account: bool | msgspec.UnsetType = msgspec.UNSET
+    partial_name: bool | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:
         if self.own_account is True:

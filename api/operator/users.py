@@ -14,8 +14,9 @@
 Keys and ids that are not specified are generated. A generated secret is returned only once, in the response to that
 request. A user with `buckets` and `rights` has those permissions and no others. A key with `buckets` and `rights`, or
 with the policy document `policy`, is restricted to that part of its user's permissions. `grants`, a list of
-`{buckets, rights}`, sets different permissions on different buckets. After a change of permissions, the header
-`x-warning` lists the policies that remain in effect.
+`{buckets, rights}`, sets different permissions on different buckets. A prefix in `buckets` must end with a slash,
+unless `partial_name` is true. After a change of permissions, the header `x-warning` lists
+the policies that remain in effect.
 """
 
 import time
@@ -26,7 +27,15 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.core.access.call import Call
 from api.core.access.external import LDAP_PATH, external_name_from_iam_path, is_external_iam_name
 from api.core.access.identities import user_arn
-from api.core.access.permissions import POLICY_NAME, Grant, Permissions, merge_grants, parse_permissions_policy
+from api.core.access.permissions import (
+    DISABLING_POLICY,
+    POLICY_NAME,
+    Grant,
+    Permissions,
+    merge_grants,
+    parse_permissions_policy,
+    refuse_partial_names,
+)
 from api.core.operations.commits import read
 from api.core.operations.quotas import all_quotas
 from api.core.operations.users import NewAccessKeyParameters, NewUser, Users
@@ -217,7 +226,10 @@ def _requested_permissions(body: KeyBody) -> Permissions | None:
 
 def _requested_grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
     first = (Grant(body.buckets or (), body.rights or ()),) if body.buckets or body.rights else ()
-    return (*first, *(body.grants or ()))
+    grants = (*first, *(body.grants or ()))
+    if not body.partial_name:
+        refuse_partial_names((resource for grant in grants for resource in grant.places), '"partial_name": true')
+    return grants
 
 
 def _new_key(body: KeyBody, permissions: Permissions | None) -> NewAccessKeyParameters:
@@ -315,5 +327,11 @@ def _key_details(key: AccessKey) -> KeyDetails:
         iso_time(key.expires_ms) if key.expires_ms else None,
         None if key.used is None else iso_time(key.used.used_ms),
         key.description,
-        str(parse_permissions_policy(key.policy) or "restricted by its own policy") if key.policy else None,
+        _describe_key_policy(key.policy) if key.policy else None,
     )
+
+
+def _describe_key_policy(document: str) -> str:
+    if document == DISABLING_POLICY:
+        return "no permissions"
+    return str(parse_permissions_policy(document) or "restricted by its own policy")

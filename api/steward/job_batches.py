@@ -7,12 +7,18 @@ because a person is waiting for them. Other writes wait for at most one batch.
 import time
 from contextlib import suppress
 
+import trio
+
 from api.core.access.keyring import Keyring
 from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.buckets import Buckets
 from api.core.operations.commits import maybe_commit
 from api.core.operations.jobs.actors import CallWithContext, call_as_job_starter, decode_actor
 from api.core.operations.jobs.batches import Batch, BatchPlanner
+from api.core.operations.permissions.accounts import Accounts
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.permissions.sharing import end_sharing, removal_by_rename
 from api.steward.access_control import build_steward_access_control
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -23,6 +29,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.jobs import AdvanceJob, SetJobState
 from metaraft.protocol.jobs import BucketJob
+from metaraft.protocol.model import Replicated
 
 _FATAL_ERROR_CODES = frozenset(
     {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}
@@ -41,7 +48,7 @@ class JobBatchRunner:
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
-        self._planners: dict[str, tuple[Keyring, BatchPlanner]] = {}
+        self._planners: dict[str, tuple[Keyring, BatchPlanner, BucketAccess]] = {}
         # Batches planned in advance, by (job id, cursor).
         self._planned_ahead: dict[tuple[int, str], tuple[CallWithContext, Batch]] = {}
 
@@ -93,10 +100,12 @@ class JobBatchRunner:
 
     async def _plan_batch(self, job: BucketJob, after: str) -> tuple[CallWithContext, Batch]:
         actor = decode_actor(job.starter.actor)
-        keyring, batches = self._planner_for_root_account(actor.root)
+        keyring, batches, access = self._planner_for_root_account(actor.root)
         acting = await call_as_job_starter(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
         if job.scope.kind == "rename":
             await batches.authorize_rename_prefixes(job.scope, acting)
+            if not (job.is_checking or after):  # all keys are checked, and the first ones are about to move
+                await end_sharing(access, job.scope.bucket, removal_by_rename(job.scope), *acting)
         return acting, await batches.plan_batch(job.scope, job.base, after, acting)
 
     async def _plan_batch_ahead(self, job: BucketJob, after: str) -> None:
@@ -107,9 +116,10 @@ class JobBatchRunner:
         with suppress(TrilithError):
             self._planned_ahead[job.job_id, after] = await self._plan_batch(job, after)
 
-    def _planner_for_root_account(self, root: str) -> tuple[Keyring, BatchPlanner]:
+    def _planner_for_root_account(self, root: str) -> tuple[Keyring, BatchPlanner, BucketAccess]:
         if root not in self._planners:
             meta = self._meta.client
             keyring, keys, authorizer = build_steward_access_control(self._config, meta, self._sealer, root)
-            self._planners[root] = keyring, BatchPlanner(meta, authorizer, ObjectKeys(keys), self._readability)
+            access = BucketAccess(Buckets(meta, Replicated(1), trio.current_time), authorizer, Accounts(meta, root))
+            self._planners[root] = keyring, BatchPlanner(meta, authorizer, ObjectKeys(keys), self._readability), access
         return self._planners[root]

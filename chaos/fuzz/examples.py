@@ -162,6 +162,7 @@ _REST_REQUESTS = (
     *(("PUT", "/buckets/BUCKET/versioning", '{"versioning": "enabled"}'), ("GET", "/buckets/BUCKET/versioning", "")),
     *(("PUT", "/buckets/BUCKET/policy", POLICY), ("GET", "/buckets/BUCKET/policy", "")),
     *(("PUT", "/buckets/BUCKET/access", '{"access": "private"}'), ("GET", "/buckets/BUCKET/access", "")),
+    ("POST", "/buckets/BUCKET/removals/plan", '{"keys": ["KEY"], "prefixes": ["a/"], "to_prefix": "b/"}'),
     *(("PUT", "/buckets/BUCKET/copies", '{"copies": 1}'), ("GET", "/buckets/BUCKET/copies", "")),
     *(("POST", "/buckets/BUCKET/uploads?key=a", ""), ("GET", "/buckets/BUCKET/uploads?limit=1", "")),
     ("PUT", "/buckets/BUCKET/uploads/UPLOAD/parts/1?key=KEY", "x"),

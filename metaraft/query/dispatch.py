@@ -322,4 +322,5 @@ _QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     access.ListEntityMembers: entities.list_entity_members,
     access.GetPolicyDocument: entities.get_policy_document,
     access.ListAccessKeys: entities.list_access_keys,
+    access.FindHeldPolicies: entities.find_held_policies,
 }

@@ -18,8 +18,11 @@ from metaraft.protocol.iam.queries import (
     AccessKeysFound,
     EntitiesFound,
     EntityFound,
+    FindHeldPolicies,
     GetEntity,
     GetPolicyDocument,
+    HeldPoliciesFound,
+    HeldPolicy,
     ListAccessKeys,
     ListEntities,
     ListEntityMembers,
@@ -37,9 +40,11 @@ from metaraft.rows.access import (
     entity_id_of,
     entity_members_prefix,
     entity_names_prefix,
+    entity_reference,
     find_entity,
     fits_in_row_key,
     group_by_id,
+    identity_from_inline_policy_key,
     identity_from_policy_use_key,
     inline_policies,
     inline_policies_prefix,
@@ -48,8 +53,8 @@ from metaraft.rows.access import (
     policy_uses_prefix,
     read_policy_document,
 )
-from metaraft.rows.lookups import feature_level
-from metaraft.rows.schema import Reader, access_key_row_key
+from metaraft.rows.lookups import access_revision, feature_level
+from metaraft.rows.schema import Kind, Reader, access_key_row_key, prefix_range_end
 from metaraft.rows.spellings import resolve_stored_name
 
 
@@ -196,3 +201,26 @@ def list_access_keys(rows: Reader, _space: int, query: ListAccessKeys, _rows_max
     stored = [rows.get(access_key_row_key(name)) for name in access_keys_of_user(rows, user.name)]
     keys = [decode_access_key(row) for row in stored if row is not None]
     return AccessKeysFound(user, tuple(msgspec.structs.replace(key, sealed_secret=b"", policy="") for key in keys))
+
+
+def find_held_policies(rows: Reader, _space: int, query: FindHeldPolicies, rows_max: int) -> HeldPoliciesFound:
+    """Return one page of the policies of access keys, and of the inline policies with one name, that contain a text."""
+    text, name = query.containing.encode(), b"\x00" + query.inline.encode()
+    found: list[HeldPolicy] = []
+    read = size = 0
+    for kind in (Kind.ACCESS_KEY, Kind.INLINE_POLICY):
+        start, stop = max(bytes([kind]), query.cursor), prefix_range_end(bytes([kind]))
+        for row_key, row in rows.scan(start, stop) if start < stop else ():
+            if read >= rows_max or size >= PAGE_BYTES_MAX:
+                return HeldPoliciesFound(tuple(found), access_revision(rows), row_key)
+            read += 1
+            if text not in row:
+                continue
+            size += len(row)
+            if kind == Kind.ACCESS_KEY:
+                if query.containing in (key := decode_access_key(row)).policy:
+                    found.append(HeldPolicy(Entity("user", "", key.user), key.access_key, key.policy))
+            elif row_key.endswith(name):
+                holder = entity_reference(identity_from_inline_policy_key(rows, row_key))
+                found.append(HeldPolicy(holder, "", row.decode()))
+    return HeldPoliciesFound(tuple(found), access_revision(rows), None)

@@ -107,6 +107,13 @@ def inline_policies_prefix(identity: Identity) -> bytes:
     )
 
 
+def identity_from_inline_policy_key(rows: Reader, row_key: bytes) -> AnyEntity:
+    """Return the user, group or role that has the inline policy with this row key."""
+    identity = entity_by_id(rows, _KIND_BY_LETTER[row_key[1:2]], row_key[2:].partition(b"\x00")[0].decode())
+    assert identity is not None, "the identity of an inline policy exists"
+    return identity
+
+
 def policy_document_key(policy_id: str, number: int) -> bytes:
     """Return the row key of the document of one version of a managed policy."""
     return bytes([Kind.POLICY_DOCUMENT]) + policy_id.encode() + b"\x00" + _NUMBER.pack(number)

@@ -108,7 +108,7 @@ def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_roo
         block_until(lambda: read_endpoints(folder), retried=(Unavailable,))
         trilith("bucket", "add", "photos", "--versioning", "--dir", folder)
         trilith("bucket", "add", "public", "--access", "public-read", "--dir", folder)
-        trilith("user", "add", "anna", "--bucket", "photos/of-anna", "--permissions", "read", "--dir", folder)
+        trilith("user", "add", "anna", "--bucket", "photos/of-anna/", "--permissions", "read", "--dir", folder)
         http.s3("PUT", "/photos/31", b"older")
         assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
     for file in (one for name in ("data.mdb", "base", "*.segment") for one in folder.parent.rglob(name)):

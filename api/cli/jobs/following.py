@@ -8,10 +8,12 @@ from collections.abc import Iterator
 import click
 import msgspec
 
+from api.cli.objects.sharing import print_sharing, sharing_field
 from api.cli.output import print_json, print_message, progress_meter
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
+from api.core.operations.permissions.sharing_schema import SharingChange
 from api.protocols.rest.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
@@ -46,16 +48,18 @@ def fetch_job_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterat
 
 def print_job_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
     """Print each step that a job would perform, and the totals."""
-    counts, steps = Counts(), list[PlannedStep]()
+    counts, steps, sharing = Counts(), list[PlannedStep](), list[SharingChange]()
     for page in fetch_job_plan_pages(client, bucket, order):
         counts += page.counts
+        sharing += page.sharing
         if as_json:
             steps += page.steps
         elif page.steps:
             click.echo("\n".join(map(describe_job_step, page.steps)))
     if as_json:
-        print_json({"counts": counts, "steps": steps})
+        print_json({"counts": counts, "steps": steps} | sharing_field(sharing))
     else:
+        print_sharing(sharing)
         click.echo(f"nothing was changed; the plan is: {describe_job_counts(counts)}")
         warn_about_weak_encryption(bucket, counts)
         if counts.skipped and isinstance(order, RenameOrder):

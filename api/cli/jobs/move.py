@@ -6,6 +6,7 @@ import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.jobs.following import no_wait_option, print_job_plan, report_job_outcome, start_job
+from api.cli.objects import sharing
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
@@ -13,6 +14,7 @@ from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
+from api.core.operations.permissions.sharing_schema import Removal
 from api.protocols.rest.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 
@@ -43,6 +45,8 @@ def mv(
 
     A single object, or a folder of up to 250 objects, is moved atomically. A larger folder is moved by a job, and
     writes to both folders are refused until the job finishes.
+
+    Links to the old name end, and so does its public access. Permissions on a folder move with it, or else end.
     """
     old, new = names.parse_name(source), names.parse_name(target)
     warn(leading_slash_warning(new.key))
@@ -60,11 +64,24 @@ def mv(
             elif plan:
                 print_job_plan(client, old.bucket, order, as_json=as_json)
             else:
-                report_job_outcome(client, start_job(client, old.bucket, order), waits=not no_wait, as_json=as_json)
+                _rename_folder(client, old.bucket, order, waits=not no_wait, as_json=as_json)
         except Refused as error:
             if error.code != "KeyExists":
                 raise
             raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
+
+
+def _rename_folder(client: Client, bucket: str, order: RenameOrder, *, waits: bool, as_json: bool) -> None:
+    """Start a rename, and print what it does to the folder's sharing."""
+    removal = Removal(prefixes=(order.prefix,), to_prefix=order.to_prefix if order.to_bucket == bucket else None)
+    changes = []
+    with suppress_refused("InvalidArgument"):  # the rename reports an invalid name itself
+        changes = sharing.end_sharing(client, bucket, removal, plan=True)
+    job = start_job(client, bucket, order)
+    if changes and job.state == "running":
+        print_message("as soon as the job has checked all keys:")
+    sharing.print_sharing(changes)
+    report_job_outcome(client, job, waits=waits, as_json=as_json)
 
 
 def _print_move_plan(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
@@ -76,8 +93,9 @@ def _print_move_plan(client: Client, old: names.Name, new: names.Name, *, overwr
     if replaces and not overwrite:
         raise Refused("KeyExists", f"{str(new)!r} exists")
     print_message("note: for a single object, --plan checks only whether the source and the destination exist")
+    sharing.print_sharing(changes := sharing.end_sharing(client, old.bucket, Removal(keys=(old.key,)), plan=True))
     if as_json:
-        print_json({"source": str(old), "target": str(new), "replaces": replaces})
+        print_json({"source": str(old), "target": str(new), "replaces": replaces, **sharing.sharing_field(changes)})
     else:
         click.echo(
             f"would move {escape_for_terminal(str(old))} {'over' if replaces else 'to'} {escape_for_terminal(str(new))}"
@@ -107,7 +125,8 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         if error.code != "PreconditionFailed":
             raise
         raise Refused("KeyExists", f"{str(new)!r} exists", detail=error.detail) from None
+    sharing.print_sharing(changes := sharing.end_sharing(client, old.bucket, Removal(keys=(old.key,))))
     if as_json:
-        print_json({"source": str(old), "target": str(new)})
+        print_json({"source": str(old), "target": str(new), **sharing.sharing_field(changes)})
     else:
         click.echo(f"moved {escape_for_terminal(str(old))} to {escape_for_terminal(str(new))}")

@@ -10,13 +10,14 @@ import msgspec
 
 from api.cli.bucket_snapshots import settings
 from api.cli.bucket_snapshots.removal import check_may_remove_snapshots, remove_bucket_with_snapshots
+from api.cli.objects import sharing
 from api.cli.objects.bucket_changes import BucketChanges, bucket_setting_options
 from api.cli.objects.bucket_encryption import describe_bucket_encryption
 from api.cli.objects.caching import describe_caching_settings
 from api.cli.objects.compression import describe_compression_setting
 from api.cli.objects.rewrites import describe_rewrite_progress, print_rewrite_plan
 from api.cli.objects.watch import describe_feed
-from api.cli.options import BUCKET, SelectedCluster, bypass_option, uses_object_port
+from api.cli.options import BUCKET, SelectedCluster, bypass_option, plan_option, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.quotas import describe_quota, describe_rate_limits
 from api.cli.shell.names import complete_bucket
@@ -26,6 +27,7 @@ from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.client.removal import remove_objects
 from api.core.operations.names import check_bucket_name
+from api.core.operations.permissions.sharing_schema import SharingChange
 from api.protocols.rest.bucket_snapshots_schema import Past
 from api.protocols.rest.schema import (
     BucketCaching,
@@ -89,12 +91,17 @@ def _configure_new_bucket(client: Client, bucket: str, changes: BucketChanges) -
 @click.option("-r", "--recursive", is_flag=True, help="First delete all objects, versions and uploads in the bucket.")
 @click.option("--force", is_flag=True, help="With --recursive, also remove the bucket's snapshots and history.")
 @bypass_option
+@plan_option
 @uses_object_port
-def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: SelectedCluster, as_json: bool) -> None:
+def rb(
+    bucket: str, recursive: bool, force: bool, bypass: bool, plan: bool, cluster: SelectedCluster, as_json: bool
+) -> None:
     """Remove a bucket. The bucket must be empty, unless you give --recursive.
 
     With --recursive, locked versions are skipped and everything else is deleted. If any version is locked, the bucket
     is kept and the exit code is 8.
+
+    The permissions that users, groups and keys have in the bucket end with it.
     """
     if force and not recursive:
         raise click.UsageError("--force needs --recursive")
@@ -107,6 +114,10 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"
             raise Refused("BucketNotEmpty", f"the bucket {bucket!r} {reason}")
+        changes = sharing.plan_bucket_removal(client, bucket)
+        if plan:
+            _print_removal_plan(client, bucket, changes, as_json=as_json)
+            return
         if keeps_past:
             check_may_remove_snapshots(client, bucket)
         removed = _delete_bucket_contents(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
@@ -114,15 +125,26 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
             remove_bucket_with_snapshots(client, bucket)
         elif not locked.errors:
             _remove_empty_bucket(client, bucket, suggests_recursive=not recursive)
+    sharing.print_sharing(() if locked.errors else changes)
     if as_json:
-        print_json(
-            {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
-        )
+        outcome = {"failed": locked.as_json()} if locked.errors else sharing.sharing_field(changes)
+        print_json({"bucket": bucket, "objects_removed": removed, **outcome})
     else:
         click.echo(
             f"removed {plural(removed, 'version')}" if locked.errors else f"removed {escape_for_terminal(bucket)}"
         )
     locked.exit_if_any_skipped()
+
+
+def _print_removal_plan(client: Client, bucket: str, changes: list[SharingChange], *, as_json: bool) -> None:
+    objects = decode(client.call("GET", bucket_path(bucket)), dict[str, Any])["objects"]
+    if as_json:
+        print_json({"bucket": bucket, "objects": objects, **sharing.sharing_field(changes)})
+        return
+    sharing.print_sharing(changes)
+    click.echo(
+        f"nothing was changed; the plan is to remove {escape_for_terminal(bucket)} ({plural(objects, 'object')})"
+    )
 
 
 def _remove_empty_bucket(client: Client, bucket: str, *, suggests_recursive: bool) -> None:
@@ -232,7 +254,7 @@ def set_bucket(name: str, plan: bool, cluster: SelectedCluster, as_json: bool, *
     """Change access, versioning, history, snapshot schedules, quota, encryption, compression or copies of bucket NAME.
 
     --access public-read lets everybody read the bucket without a key, and authenticated-read lets every user read it.
-    ACLs and other policy statements are not changed; the output lists any that keep the bucket public.
+    --access private fails if a public folder, another policy statement or an ACL keeps the bucket public.
     """
     changes = BucketChanges(**options)
     if plan and changes.sets_compression:

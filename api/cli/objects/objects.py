@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
+from api.cli.objects import sharing
 from api.cli.objects.chunks import show_chunks
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.exclusions import Exclusions
@@ -35,6 +36,7 @@ from api.client.name_collisions import NameCollisionGuard
 from api.client.progress import escape_for_terminal
 from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
+from api.core.operations.permissions.sharing_schema import SharingChange
 from api.protocols.rest.schema import ObjectEntry
 from api.runtime.http.content_types import guess_content_type
 from cluster.errors import Refused
@@ -426,6 +428,7 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Sel
 @partial_name_option
 @version_option("Delete this version permanently.")
 @bypass_option
+@click.option("--keep-sharing", is_flag=True, help="Keep the public access, the links and the permissions of the name.")
 @plan_option
 @uses_object_port
 def rm(
@@ -434,6 +437,7 @@ def rm(
     is_partial: bool,
     version: str | None,
     bypass: bool,
+    keep_sharing: bool,
     plan: bool,
     cluster: SelectedCluster,
     as_json: bool,
@@ -442,20 +446,35 @@ def rm(
 
     With --recursive, a missing folder is not an error, and the command stops at the first key that it may not
     delete.
+
+    The links to a deleted object or folder end, and so do the folder's public access and the permissions on it.
     """
     where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
     with cluster.client() as client:
-        targets = [where]
+
+        def end_sharing() -> list[SharingChange]:
+            if keep_sharing or version is not None:
+                return []
+            changes = sharing.end_sharing(
+                client, where.bucket, sharing.removal_of(where, recursive=recursive), plan=plan
+            )
+            sharing.print_sharing(changes)
+            return changes
+
+        targets, changes = [where], []
         if recursive:
             targets = [names.Name(where.bucket, entry.key) for entry in listings.select_objects(client, where)]
+            changes = end_sharing()
         is_missing = not recursive and objects.is_missing(client, targets[0])
         targets = [] if is_missing else targets
         removed = [*map(str, targets if plan else remove_objects(client, targets, bypass=bypass))]
+        if not recursive:  # a refused delete must leave the object's links
+            changes = end_sharing()
     if is_missing:
         what, hint = ("no such version of", "") if version else ("no object", "; --recursive removes a folder")
         print_message(f"there is {what} {escape_for_terminal(str(where))}, so nothing was removed{hint}")
     if as_json:
-        print_json({"removed": removed, "dry_run": True} if plan else {"removed": removed})
+        print_json({"removed": removed, **({"dry_run": True} if plan else {}), **sharing.sharing_field(changes)})
     elif plan:
         for one in removed:
             click.echo(f"would delete {escape_for_terminal(one)}")

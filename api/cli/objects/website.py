@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.objects.buckets import put_json
+from api.cli.objects.exclusions import Exclusions
 from api.cli.objects.sync import SyncOptions, SyncResult, sync_to_bucket
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
@@ -23,6 +23,20 @@ from cluster.errors import Refused, suppress_refused
 _INDEX, _ERROR = "index.html", "404.html"
 
 
+class _HiddenFiles(Exclusions):
+    """Excludes the files and folders whose names begin with a dot, such as `.env` and `.git`, but not `.well-known`
+    (RFC 8615). `found` collects the excluded names."""
+
+    def __init__(self) -> None:
+        super().__init__([".*"])
+        self.found: set[str] = set()
+
+    def matches(self, path: str) -> bool:
+        hidden = [name for name in path.split("/") if name.startswith(".") and name != ".well-known"]
+        self.found.update(hidden[:1])
+        return bool(hidden)
+
+
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument(
@@ -31,10 +45,8 @@ _INDEX, _ERROR = "index.html", "404.html"
 @click.option("--index", type=TEXT, metavar="NAME", help=f"The index page of each folder (default: {_INDEX}).")
 @click.option("--error", type=TEXT, metavar="KEY", help=f"The error page (default: {_ERROR}, if DIR has it).")
 @click.option("--delete", is_flag=True, help="Delete the objects that DIR does not have.")
-@click.option("--public", is_flag=True, help="Make the bucket public even if it already has objects.")
-@click.option(
-    "--off", is_flag=True, help="Stop serving the website. The objects and their access settings are not changed."
-)
+@click.option("--public", is_flag=True, help="Publish the bucket even if it already has private objects.")
+@click.option("--off", is_flag=True, help="Stop serving the website, and make its objects private again.")
 @uses_object_port
 def website(
     bucket: str,
@@ -49,8 +61,8 @@ def website(
 ) -> None:
     """Publish a folder as a website, or show the website of BUCKET.
 
-    With DIR, the command creates the bucket if necessary, makes it public, and uploads the new and changed files.
-    Everybody can then read and list the entire bucket.
+    With DIR, the command creates the bucket if necessary, and uploads the new and changed files, except hidden ones
+    such as .env. Everybody can then read the objects of the bucket, but nobody can list them.
     """
     changes = folder is not None or index is not None or error is not None or public
     if off and (changes or delete):
@@ -58,6 +70,7 @@ def website(
     if delete and folder is None:
         raise click.UsageError("--delete needs DIR")
     access, path, result = find_connection_settings(*cluster), f"{bucket_path(bucket)}/website", SyncResult()
+    hidden = _HiddenFiles()
     with Client(access) as client:
         if changes:
             exists, current = _fetch_website(client, bucket)
@@ -65,14 +78,23 @@ def website(
             if not exists and folder is not None:
                 client.call("PUT", bucket_path(bucket)).body()
             if folder is not None or public:
-                _make_bucket_public(client, bucket, confirmed=public)
+                _open_bucket(client, bucket, current or wanted, confirmed=public)
             if folder is not None:
                 with progress_meter(quiet=as_json) as progress:
                     sync_to_bucket(
-                        access, client, folder, Name(bucket, ""), SyncOptions(False, delete, False), result, progress
+                        access,
+                        client,
+                        folder,
+                        Name(bucket, ""),
+                        SyncOptions(False, delete, False, excluded=hidden),
+                        result,
+                        progress,
                     )
             client.send_json("PUT", path, wanted).body()
         report = decode(client.call("DELETE" if off else "GET", path), WebsiteReport)
+    if hidden.found:
+        names = escape_for_terminal(", ".join(sorted(hidden.found)))
+        print_message(f"hidden files were neither uploaded nor deleted: {names}")
     base = urlsplit(access.endpoint)
     urls = [f"{base.scheme}://{host}{f':{base.port}' if base.port else ''}/" for host in report.hosts]
     if as_json:
@@ -107,20 +129,21 @@ def _build_website_config(
     return validate_website(Website(index, error, current.rules))
 
 
-def _make_bucket_public(client: Client, bucket: str, *, confirmed: bool) -> None:
-    """Make the bucket publicly readable. Raises Refused (BucketNotEmpty) if that would expose private objects and
+def _open_bucket(client: Client, bucket: str, website: Website, *, confirmed: bool) -> None:
+    """Let everybody read the bucket. Raises Refused (BucketNotEmpty) if that would expose private objects and
     `confirmed` is not set."""
     path = bucket_path(bucket)
     found = decode(client.call("GET", f"{path}/access"), dict[str, Any])
-    if found["access"] == "public-read":
-        return
-    if not confirmed:
+    is_listed = found["access"] == "public-read"
+    if not (confirmed or is_listed):
         if any(exposure["certain"] for exposure in found.get("still_public", ())):
             return  # the bucket's own policy or ACL already defines what is public, so leave its access unchanged
         if decode(client.call("GET", path), dict[str, Any])["objects"]:
             message = f"the bucket {bucket!r} has objects that are not public; --public lets everybody read them all"
             raise Refused("BucketNotEmpty", message)
-    put_json(client, f"{path}/access", access="public-read").body()
+    client.send_json("PUT", f"{path}/website", website, {"public": "true"}).body()
+    if is_listed and decode(client.call("GET", f"{path}/access"), dict[str, Any])["access"] == "public-read":
+        print_message(f"everybody may also list {escape_for_terminal(bucket)}, because its access mode is public-read")
 
 
 def _describe_website(bucket: str, website: Website | None, urls: list[str]) -> str:

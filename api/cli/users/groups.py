@@ -129,13 +129,16 @@ def remove(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {escape_for_terminal(name)}")
 
 
-def _build_group_policy(cluster: SelectedCluster, buckets: tuple[str, ...], permissions: tuple[list[str], ...]) -> str:
+def _build_group_policy(
+    cluster: SelectedCluster, buckets: tuple[str, ...], permissions: tuple[list[str], ...], *, is_partial: bool
+) -> str:
     """Build the policy document that grants these permissions, or return the empty string if none are given.
 
     Raises Refused (NoSuchBucket) if a bucket does not exist.
     """
-    if not (body := permission_request_fields(buckets, permissions)):
+    if not (body := permission_request_fields(buckets, permissions, is_partial=is_partial)):
         return ""
+    body.pop("partial_name", None)
     granted = merge_grants(*msgspec.convert(body.get("grants", [body]), list[Grant]))
     with cluster.client() as client:
         for bucket in granted.buckets:

@@ -25,15 +25,18 @@ from api.cli.options import (
     dir_option,
     json_option,
     load_cluster_config,
+    partial_name_option,
     uses_operator_port,
     warn,
 )
 from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
-from api.client.value_warnings import permissions_warning
+from api.client.value_warnings import prefix_warning
+from api.core.access.permissions import refuse_partial_names
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
+from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.identity import random_credentials, read_credentials
 from cluster.input_files import input_file_name, read_secret, read_text
 from cluster.local.key_files import replace_root_secret
@@ -76,8 +79,9 @@ class BucketPermissionsCommand(click.Command):
 
 
 def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options --bucket and --permissions to a command. The command passes them to
+    """Add the options --bucket, --permissions and --partial-name to a command. The command passes them to
     `permission_request_fields`."""
+    function = partial_name_option(function)
     for option in (
         click.option(
             "--permissions",
@@ -91,8 +95,8 @@ def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             "buckets",
             type=TEXT,
             multiple=True,
-            metavar="BUCKET[/PREFIX]",
-            help="The bucket or prefix to which --permissions apply. Nothing else is allowed. Repeatable.",
+            metavar="BUCKET[/FOLDER/]",
+            help="The bucket or folder to which --permissions apply. Nothing else is allowed. Repeatable.",
         ),
     ):
         function = option(function)
@@ -239,25 +243,30 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     sharing.report_late_hosts()
 
 
-def permission_request_fields(buckets: tuple[str, ...], permissions: tuple[list[str], ...]) -> dict[str, Any]:
+def permission_request_fields(
+    buckets: tuple[str, ...], permissions: tuple[list[str], ...], *, is_partial: bool
+) -> dict[str, Any]:
     """Return the request fields for --bucket and --permissions, or an empty dict if neither is given.
 
-    Raises click.UsageError if the options cannot be paired.
+    Raises click.UsageError if the options cannot be paired, and Refused (PartialName) for a folder without its slash.
     """
     if buckets and not permissions:
         raise click.UsageError(f"--bucket needs --permissions: any of {','.join(PERMISSIONS)}")
     if permissions and not buckets:
-        raise click.UsageError("--permissions needs --bucket BUCKET[/PREFIX], to say where they apply")
+        raise click.UsageError("--permissions needs --bucket BUCKET[/FOLDER/], to say where they apply")
     for bucket_or_prefix in buckets:
-        warn(permissions_warning(bucket_or_prefix))
+        warn(prefix_warning(bucket_or_prefix.partition("/")[2]))
+    if not is_partial:
+        refuse_partial_names(buckets, PARTIAL_NAME_OPTION)
+    partial = {"partial_name": True} if is_partial else {}
     if len(buckets) == 1 or len(permissions) == 1:
-        return {"buckets": buckets, "rights": [permission for each in permissions for permission in each]}
+        return {"buckets": buckets, "rights": [permission for each in permissions for permission in each], **partial}
     if len(buckets) != len(permissions):
         raise click.UsageError(
             f"{len(permissions)} --permissions cannot be paired with {len(buckets)} --bucket: {_PAIRING_HINT}"
         )
     grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, permissions, strict=True)]
-    return {"grants": grants} if grants else {}
+    return {"grants": grants, **partial} if grants else {}
 
 
 def new_key_request_fields(
@@ -267,12 +276,14 @@ def new_key_request_fields(
     description: str | None,
     buckets: tuple[str, ...],
     permissions: tuple[list[str], ...],
+    *,
+    is_partial: bool,
 ) -> dict[str, Any]:
     """Return the request fields for a new access key, and generate the credentials that were not given.
 
     Raises Refused (BadSecret) for an invalid secret key, and click.UsageError for conflicting options.
     """
-    granted = permission_request_fields(buckets, permissions)
+    granted = permission_request_fields(buckets, permissions, is_partial=is_partial)
     made = random_credentials()
     body: dict[str, Any] = {
         "access_key": made.access_key if access_key is None else access_key,

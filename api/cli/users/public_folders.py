@@ -45,19 +45,16 @@ def make_folder_private(client: Client, name: Name, *, as_json: bool) -> None:
     folder = with_trailing_slash(name.key)
     sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
     report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
-    exposures = report.get("folder_still_public", ())
-    if certain := [one for one in exposures if one["certain"]]:
-        remedy = f"; to remove that access, run {certain[0]['remedy']}" if "remedy" in certain[0] else ""
-        raise Refused("StillPublic", f"{closed} is still public through {certain[0]['by']}{remedy}")
+    if exposures := report.get("folder_still_public"):  # during an upgrade, an older host reports this without an error
+        raise Refused("StillPublic", f"{closed} is still public through {exposures[0]['by']}")
     if as_json:
         print_json(report)
-    was_public = report["was_public"]
-    result = "is closed to the public, with exceptions" if exposures else "is private again"
-    print_message(
-        f"{escape_for_terminal(closed)} {result if was_public else 'was not a public folder, so nothing has changed'}"
+    result = (
+        "is private again"
+        if (was_public := report["was_public"])
+        else "was not a public folder, so nothing has changed"
     )
-    for one in exposures:
-        print_message(f"it is possibly still public through {escape_for_terminal(one['by'])}")
+    print_message(f"{escape_for_terminal(closed)} {result}")
     if not was_public:
         raise SystemExit(CommandExit.NOT_FOUND)
 

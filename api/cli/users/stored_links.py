@@ -41,9 +41,9 @@ def create_share_link(client: Client, target: Name, lasts_s: int, origin: Callab
 
 
 def print_links_and_public_folders(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
-    """Print the stored links below a prefix, and the public folders if the caller may read the bucket's policy."""
+    """Print the stored links below a name, and the public folders if the caller may read the bucket's policy."""
     found = decode(client.call("GET", _share_links_api_path(where.bucket)), dict[str, Any])["links"]
-    links, access = [_link_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
+    links, access = [_link_with_url(one, origin) for one in found if where.selection.selects(one["key"])], {}
     try:
         access = decode(client.call("GET", f"{bucket_path(where.bucket)}/access"), dict[str, Any])
     except Refused as error:

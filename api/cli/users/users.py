@@ -98,6 +98,7 @@ def change(
     name: str,
     buckets: tuple[str, ...],
     permissions: tuple[list[str], ...],
+    is_partial: bool,
     quota: int | None,
     quota_objects: int | None,
     limit_requests: int | None,
@@ -111,7 +112,8 @@ def change(
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
     of the user.
     """
-    body, limits = permission_request_fields(buckets, permissions), quota_request_fields(quota, quota_objects)
+    body = permission_request_fields(buckets, permissions, is_partial=is_partial)
+    limits = quota_request_fields(quota, quota_objects)
     rates = rate_limit_request_fields(limit_requests, limit_bytes)
     if bool(body) == bool(limits or rates):
         raise click.UsageError("give either --bucket and --permissions, or --quota, --quota-objects or a rate limit")

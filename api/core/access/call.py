@@ -135,6 +135,11 @@ class Call(msgspec.Struct):
         self.authorization.confirmed = True
         self.seen.update(self.admitted.values())
 
+    def without_authorization(self) -> Call:
+        """Return a call of the same caller that has no authorization decisions, no idempotency key and its own log
+        fields. Its reads and commits continue even if they remove a permission of the caller."""
+        return Call(self.principal, self.deadline, self.trace_id, postponed_s=self.postponed_s)
+
     def update_principal(self, principal: Principal) -> None:
         """Replace the call's principal with an up-to-date principal, and record the rules that it depends on.
 

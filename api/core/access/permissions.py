@@ -1,6 +1,7 @@
 """Simple permissions on buckets, such as `read` and `write`, and the identity policy that grants them. Does no I/O.
 
-A permission applies to a bucket, or to the keys with a prefix in a bucket: `photos`, `photos/2026/`. The permissions:
+A permission applies to a bucket or to a folder: `photos`, `photos/2026/`. It applies to a partial name, such as
+`photos/20`, only if the owner asks for that (`cluster.folder_names`). The permissions:
 
 | permission | allows |
 |---|---|
@@ -22,6 +23,7 @@ import msgspec
 
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, READ_SNAPSHOTS
 from cluster.errors import UNDECODABLE, Refused
+from cluster.folder_names import KeySelection
 
 type BucketPermission = Literal["read", "write", "delete", "list", "past", "snapshot", "import", "all"]
 
@@ -110,6 +112,19 @@ def merge_grants(*grants: Grant) -> Permissions:
         named = (resource[:-1] if resource.find("/") == len(resource) - 1 else resource for resource in grant.places)
         resources.setdefault(tuple(dict.fromkeys(grant.rights)), {}).update(dict.fromkeys(named))
     return Permissions(tuple(Grant(tuple(named), permissions) for permissions, named in resources.items()))
+
+
+def is_partial_name(resource: str) -> bool:
+    """Return whether permissions on `BUCKET[/PREFIX]` also cover the siblings of a folder."""
+    return not KeySelection(resource.partition("/")[2]).is_prefix
+
+
+def refuse_partial_names(resources: Iterable[str], option: str) -> None:
+    """Raise Refused (PartialName) if new permissions would reach the siblings of a folder. The message names the
+    `option` that asks for that."""
+    for resource in filter(is_partial_name, resources):
+        message = f"permissions on {resource!r} would also cover {resource + '-secret/'!r}"
+        raise Refused("PartialName", f"{message}; {KeySelection(resource).advice(option)}")
 
 
 def build_permissions_policy(granted: Permissions) -> str:

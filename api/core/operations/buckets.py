@@ -1,6 +1,6 @@
 """Operations that create, find, list, configure and delete buckets."""
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import replace
 from itertools import compress
@@ -111,6 +111,13 @@ class Buckets:
         self._being_read: set[str] = set()
         self.awaits_more_disks: Callable[[tuple[Disk, ...]], bool] = lambda _registered: False
         """Returns whether additional disks are about to be registered."""
+        self.reserved_names: Mapping[str, str] = {}
+        """Maps each name that only one account may give to a new bucket to that account."""
+
+    @property
+    def meta(self) -> AccessMetadata:
+        """The metadata client of these operations."""
+        return self._meta
 
     async def create(
         self,
@@ -131,6 +138,7 @@ class Buckets:
         erasure coding.
         """
         check_bucket_name(name, like_minio=self._like_minio)
+        self.check_name_not_reserved(name, call)
 
         async def create(scheme: Scheme) -> Bucket:
             command = CreateBucket(
@@ -158,6 +166,15 @@ class Buckets:
                     raise
         return await create(scheme or self._scheme)
 
+    def check_name_not_reserved(self, name: str, call: Call) -> None:
+        """Raise Refused (AccessDenied) if a new bucket would give another account a website's host name."""
+        if self.reserved_names.get(name, call.principal.name) != call.principal.name:
+            raise Refused(
+                "AccessDenied",
+                f"{name!r} is a host name in s3.websites, so only the account of the root key may create this bucket; "
+                "another account must create it before the name is added to that setting",
+            )
+
     async def default_erasure_coding(self, call: Call) -> str:
         """Return the erasure coding that a new bucket would get, such as `4+2`, or an empty string if it would use
         replicas."""
@@ -170,6 +187,7 @@ class Buckets:
         """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
         as `create`."""
         check_bucket_name(name, like_minio=self._like_minio)
+        self.check_name_not_reserved(name, call)
         if scheme is None and self._coded not in ("", "auto"):
             await self.parse_erasure_coding(self._coded, call)
         with suppress_refused("NoSuchBucket"):

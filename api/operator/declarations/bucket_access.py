@@ -14,10 +14,14 @@ from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy, parse
 from api.core.operations.permissions.access_modes import (
     build_access_report,
+    honours_public_acls,
     policy_with_access_mode,
+    policy_with_website,
+    publishes_website,
     split_policy_into_mode_and_rest,
 )
 from api.core.operations.permissions.bucket_access import check_acl_allowed, check_policy_allowed
+from api.core.operations.permissions.privacy import verify_exposures
 from api.operator.declarations.kinds import FieldGroup, Fields
 from api.operator.declarations.schema import BucketTable, PublicAccessFlag
 from api.operator.declarations.site import ROOT, TargetCluster
@@ -104,8 +108,22 @@ async def _write_policy(site: TargetCluster, name: str, table: BucketTable) -> N
         )
     if policy is not None and (table.policy or table.access != "private"):
         check_policy_allowed(policy, _ignore_declared_public_block(rules, table))
+    await _store_policy(site, name, policy)
+
+
+async def _store_policy(site: TargetCluster, name: str, policy: Policy | None) -> None:
     stored = None if policy is None else encode_stored_policy(policy.text, policy.incarnations).encode()
     await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
+
+
+async def close_website(site: TargetCluster, name: str) -> None:
+    """Remove the statement that `trilith website` has added to a bucket's policy."""
+    if (policy := (await _read_access_rules(site, name)).policy) is not None and publishes_website(policy.text, name):
+        await _store_policy(
+            site,
+            name,
+            _replace_policy_document(policy, policy_with_website(policy.text, name, is_published=False), name),
+        )
 
 
 async def _check_access_mode(site: TargetCluster, name: str, table: BucketTable) -> None:
@@ -116,10 +134,15 @@ async def _check_access_mode(site: TargetCluster, name: str, table: BucketTable)
     warning, because an export can contain that combination.
     """
     rules = await _read_access_rules(site, name)
-    exposures = [one.by for one in build_access_report(rules, name).still_public if one.certain]
+    found = build_access_report(rules, name).still_public
+    if table.access == "private":
+        exposures = [one.by for one in await verify_exposures(site.meta, rules, name, "", found, site.new_call())]
+    else:
+        exposures = [one.by for one in found if one.certain]
     if table.access in ("private", "authenticated-read") and exposures:
         reason = f"it remains public through {' and '.join(exposures)}"
         remedy = 'declare a `policy` or `acl` without that public access; `policy = ""` and `acl = {}` remove them'
+        remedy += ', and `"acls"` in `block_public` ends public ACLs of objects' * honours_public_acls(rules)
         is_declared = table.access != "private" and bool(table.policy or table.acl)
     elif table.access not in (None, "private") and rules.block.restrict_buckets:
         reason, remedy = "its block_public includes `policies`", "declare `block_public` without `policies`"

@@ -245,6 +245,8 @@ async def _read_website(site: TargetCluster, name: str) -> Fields:
 
 async def _write_website(site: TargetCluster, name: str, table: BucketTable) -> None:
     website = Website("index.html") if table.website is True else table.website
+    if not website:
+        await bucket_access.close_website(site, name)
     await WEBSITE.put(site.buckets, name, validate_website(website) if website else None, site.new_call())
 
 

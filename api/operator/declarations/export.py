@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from api.core.access.permissions import is_partial_name
 from api.operator.declarations.buckets import BUCKETS
 from api.operator.declarations.identities import GROUPS, POLICIES, ROLES, USERS
 from api.operator.declarations.keys import KEYS
@@ -27,6 +28,8 @@ async def export_cluster_declaration(site: TargetCluster, *, with_secrets: bool 
                 fields: Fields = {}
                 for part in kind.parts:
                     fields |= kind.without_defaults(site, name, await part.read(site, name))
+                if any(map(is_partial_name, fields.get("rights", ()))):
+                    fields["partial_name"] = True
                 hidden = {} if with_secrets else dict.fromkeys(fields.keys() & SECRET_FIELDS, STORED)
                 tables[kind.name][name] = kind.table(**fields | hidden)
     declaration = Declaration(**tables)

@@ -113,7 +113,10 @@ async def _write_inline_policies(site: TargetCluster, entity: Entity, found: Ent
         for name, text in (table.inline or {}).items()
     }
     if table.rights:
-        documents[POLICY_NAME] = await checked_policy_from_permissions(site, table.rights)
+        stored = (
+            (await site.read(GetPolicyDocument(entity, POLICY_NAME))).document if POLICY_NAME in found.inline else ""
+        )
+        documents[POLICY_NAME] = await checked_policy_from_permissions(site, table, stored)
         for resource in table.rights:
             if (await site.get_bucket(resource.partition("/")[0])).owner != entity.account:
                 raise Refused("InvalidArgument", f"{resource!r} is not in the same account as {entity.name!r}")

@@ -41,7 +41,7 @@ async def _create_access_key(site: TargetCluster, name: str, table: KeyTable) ->
         active=table.active is not False,
         expires_ms=_parse_expiry_ms(table.expires),
         description=table.description or "",
-        policy=await _key_policy_document(site, table),
+        policy=await _key_policy_document(site, table, ""),
     )
     await site.commit(AddAccessKey(key))
 
@@ -60,14 +60,14 @@ def _parse_expiry_ms(text: str | None) -> int:
     return expires_ms
 
 
-async def _key_policy_document(site: TargetCluster, table: KeyTable) -> str:
+async def _key_policy_document(site: TargetCluster, table: KeyTable, stored: str) -> str:
     if table.rights is None:
         return (await site.parse_policy(table.policy, "identity")).text if table.policy else ""
     if table.policy is not None:
         raise Refused("InvalidArgument", "a key can have either `rights` or a `policy`, not both")
     # `checked_policy_from_permissions` rejects empty permissions, because the key would then have all permissions of
     # its user.
-    return await checked_policy_from_permissions(site, table.rights)
+    return await checked_policy_from_permissions(site, table, stored)
 
 
 async def _read_key_owner(site: TargetCluster, name: str) -> Fields:
@@ -81,7 +81,8 @@ async def _read_policy(site: TargetCluster, name: str) -> Fields:
 
 
 async def _write_policy(site: TargetCluster, name: str, table: KeyTable) -> None:
-    await site.commit(ChangeAccessKey(name, policy=await _key_policy_document(site, table)))
+    stored = (await _read_access_key(site, name)).policy
+    await site.commit(ChangeAccessKey(name, policy=await _key_policy_document(site, table, stored)))
 
 
 async def _read_secret(site: TargetCluster, name: str) -> Fields:

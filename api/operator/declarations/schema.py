@@ -190,6 +190,7 @@ class GroupTable(Table, frozen=True):
 
     path: str | None = None
     rights: dict[str, tuple[BucketPermission, ...]] | None = None
+    partial_name: bool | None = None
     policies: list[str] | None = None
     inline: dict[str, Text] | None = None
 
@@ -223,6 +224,7 @@ class KeyTable(Table, frozen=True):
     expires: str | None = None
     description: str | None = None
     rights: dict[str, tuple[BucketPermission, ...]] | None = None
+    partial_name: bool | None = None
     policy: Text | None = None
 
 

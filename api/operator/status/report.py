@@ -128,6 +128,8 @@ class StatusPollState:
     bucket_usage: tuple[float, tuple[BucketUsage, ...]] = (-math.inf, ())
     # The buckets with few copies whose owners are known to have chosen that number.
     chosen_buckets: set[str] = field(default_factory=set)
+    # Cache of the advice on stored permissions: its access revision, the earliest time of the next scan, and its texts.
+    grants: tuple[int, float, list[str]] = (-1, -math.inf, [])
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
     addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name

@@ -65,7 +65,7 @@ async def get_access() -> Response:
 @blueprint.put("/buckets/<name:bucket>/access")
 @described(action="s3:PutBucketPolicy", body=NewAccess, returns=AccessReport)
 async def put_access() -> Response:
-    """Change the bucket's access mode."""
+    """Change the bucket's access mode. The mode private returns 409 if other rules keep the bucket public."""
     what = "an access mode, which is private, public-read or authenticated-read"
     body = await request.read_json(NewAccess, 'like {"access": "public-read"}', what)
     return json_response(200, await services.access.set_access_mode(request.bucket, body.access, request.call))
@@ -82,7 +82,7 @@ async def make_public() -> Response:
 @blueprint.delete("/buckets/<name:bucket>/public")
 @described(action="s3:PutBucketPolicy", returns=AccessReport, query=("folder",))
 async def make_private() -> Response:
-    """Make a public folder private again. The response shows any other rules that still make the folder public."""
+    """Make a public folder private again. Returns 409 if other rules keep the folder public."""
     return await _set_folder_access(None)
 
 

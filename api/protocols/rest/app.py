@@ -28,6 +28,7 @@ from api.protocols.rest import (
     quotas,
     replication,
     search,
+    sharing,
     transactions,
     uploads,
     websites,
@@ -44,7 +45,19 @@ from cluster.errors import Refused, TrilithError
 _SUBJECTS_BY_TAG = {
     "objects": (objects, listings, search, locks, chunks, transactions),
     "uploads": (uploads,),
-    "buckets": (buckets, access, links, quotas, encryption, lifecycle, replication, websites, feeds, inventory),
+    "buckets": (
+        buckets,
+        access,
+        links,
+        sharing,
+        quotas,
+        encryption,
+        lifecycle,
+        replication,
+        websites,
+        feeds,
+        inventory,
+    ),
     "snapshots": (bucket_snapshots,),
     "jobs": (jobs,),
 }

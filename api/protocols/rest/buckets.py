@@ -6,6 +6,7 @@ import msgspec
 from quart import Blueprint
 
 from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING
+from api.core.operations.permissions.sharing import end_permissions_of_bucket
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
@@ -98,8 +99,9 @@ async def get_bucket() -> Response:
 @blueprint.delete("/buckets/<name:bucket>")
 @described(action="s3:DeleteBucket")
 async def delete_bucket() -> Response:
-    """Delete an empty bucket. Returns 204."""
+    """Delete an empty bucket, and end the permissions that users, groups, roles and keys have in it. Returns 204."""
     await operations.buckets.delete(request.bucket, request.call)
+    await end_permissions_of_bucket(services.access, request.bucket, request.call)
     return Response(204)
 
 

@@ -4,6 +4,7 @@ import msgspec
 from quart import Blueprint
 
 from api.core.operations.jobs.actors import CallWithContext
+from api.core.operations.permissions.sharing import plan_sharing, removal_by_rename
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.jobs_schema import (
     CloneOrder,
@@ -67,7 +68,10 @@ async def plan_job() -> Response:
             steps.append(PlannedStep(pair.key, "create" if pair.target is None else "replace", pair.size))
     forecast = f"\0{msgspec.json.encode(batch.reserved).decode()}" if batch.reserved else ""
     next_cursor = None if batch.until is None else services.cursors.seal(listing, batch.until + forecast)
-    return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
+    page = PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor)
+    if scope.kind == "rename" and cursor is None:
+        page.sharing = await plan_sharing(services.access, scope.bucket, removal_by_rename(scope), *_caller())
+    return json_response(200, page)
 
 
 async def _parse_and_authorize_job() -> JobScope:

@@ -4,6 +4,7 @@ from typing import Literal
 
 import msgspec
 
+from api.core.operations.permissions.sharing_schema import SharingChange
 from api.runtime.http.timestamps import iso_time
 from metaraft.protocol.jobs import BucketJob, Counts, JobKind, JobState, Skip
 
@@ -81,13 +82,14 @@ class PlannedStep(msgspec.Struct, omit_defaults=True):
     message: str = ""
 
 
-class PlanPage(msgspec.Struct):
+class PlanPage(msgspec.Struct, omit_defaults=True):
     """One page of a job's plan. Add up the `counts` of all pages to get the totals. Unchanged keys are not listed in
-    `steps`."""
+    `steps`. The first page of a rename lists the `sharing` of the old name."""
 
     counts: Counts
     steps: list[PlannedStep]
     next_cursor: str | None
+    sharing: list[SharingChange] = []
 
 
 def job_entry(job: BucketJob) -> JobEntry:

@@ -27,6 +27,7 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "id": ("string", "The id of a rule."),
     "in_use": ("boolean", "Remove the encryption key even if objects use it. These objects become unreadable."),
     "unfence": ("boolean", "Serve clients again, although this standby has begun to replace the cluster."),
+    "public": ("boolean", "Also let everybody read the objects of the bucket."),
     "folder": ("string", "A key prefix that ends with a slash. Leave it empty for the entire bucket."),
     "link": ("string", "The id of a shared link."),
     "audit": ("boolean", "Read the audit log instead of the logs of the processes."),

@@ -102,8 +102,30 @@ class AccessKeysFound(msgspec.Struct, frozen=True, tag="access_keys_found"):
     keys: tuple[AccessKey, ...]
 
 
+class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """An inline policy of the user, group or role `holder`, or the policy of that user's `access_key`."""
+
+    holder: Entity
+    access_key: str
+    document: str
+
+
+class HeldPoliciesFound(msgspec.Struct, frozen=True, tag="held_policies_found"):
+    """One page of `FindHeldPolicies`. `cursor` is where the next page starts, or None on the last page."""
+
+    policies: tuple[HeldPolicy, ...]
+    access_revision: int
+    cursor: bytes | None
+
+
 type AccessQueryResult = (
-    IdentityFound | RoleIdentityFound | EntityFound | EntitiesFound | PolicyDocumentFound | AccessKeysFound
+    IdentityFound
+    | RoleIdentityFound
+    | EntityFound
+    | EntitiesFound
+    | PolicyDocumentFound
+    | AccessKeysFound
+    | HeldPoliciesFound
 )
 
 
@@ -175,6 +197,22 @@ class ListAccessKeys(Query[AccessKeysFound], frozen=True, tag="list_access_keys"
     user: Entity
 
 
+class FindHeldPolicies(Query[HeldPoliciesFound], frozen=True, tag="find_held_policies"):
+    """Find the policies of access keys, and the inline policies with the name `inline`, whose documents contain the
+    text `containing`. The query covers all accounts. A page may be empty without being the last page."""
+
+    inline: str
+    containing: str
+    cursor: bytes = b""
+
+
 type AccessQuery = (
-    GetIdentity | GetRoleIdentity | GetEntity | ListEntities | ListEntityMembers | GetPolicyDocument | ListAccessKeys
+    FindHeldPolicies
+    | GetIdentity
+    | GetRoleIdentity
+    | GetEntity
+    | ListEntities
+    | ListEntityMembers
+    | GetPolicyDocument
+    | ListAccessKeys
 )

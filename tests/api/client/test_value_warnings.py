@@ -48,7 +48,6 @@ def test_a_placeholder_does_not_become_a_secret(read, text):
         ('bucket.b.replication = [{target = "t", prefix = "b/logs/"}]', "begin with 'b/'"),
         ('bucket.b.notification = [{target = "t", suffix = "*.jpg"}]', "not a wildcard"),
         ('user.u.rights = {"b/ann/" = ["read"], c = ["read"]}', ""),
-        ('user.u.rights = {"b/ann" = ["read"]}', "also cover 'b/ann2/'"),
         ('user.u.rights = {"b/*" = ["read"]}', "not a wildcard"),
     ],
 )

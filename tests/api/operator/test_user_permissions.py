@@ -133,9 +133,9 @@ async def test_invalid_permissions_are_refused_and_add_nothing() -> None:
             ({"rights": ["read"]}, 400, "InvalidArgument"),
             ({"buckets": ["default"], "rights": ["reed"]}, 400, "MalformedJSON"),
             ({"buckets": ["nowhere"], "rights": ["read"]}, 404, "NoSuchBucket"),
-            ({"buckets": ["/x"], "rights": ["read"]}, 404, "NoSuchBucket"),
+            ({"buckets": ["/x/"], "rights": ["read"]}, 404, "NoSuchBucket"),
             ({"buckets": ["default", "anns"], "rights": ["read"]}, 400, "InvalidArgument"),
-            ({"buckets": ["default/" + "x" * 2000], "rights": ["read"]}, 400, "InvalidArgument"),
+            ({"buckets": ["default/" + "x" * 2000 + "/"], "rights": ["read"]}, 400, "InvalidArgument"),
             ({"grants": []}, 400, "InvalidArgument"),  # must not mean all permissions
             ({"expires": "tomorrow"}, 400, "InvalidArgument"),
             ({"expires": "2020-01-01"}, 400, "InvalidArgument"),

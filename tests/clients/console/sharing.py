@@ -57,6 +57,27 @@ def publish_a_folder(root):
     root.finish("Share photos/logos/", "Close")
 
 
+def remove_public_folders(root):
+    """The dialogs say that public access ends, and a new file under the old name is private."""
+    for button in ("Delete", "Rename"):
+        root.call("PUT", "rest/buckets/photos/objects/old/open/a.txt", "a", {"content-type": "text/plain"})
+        root.go("buckets/photos/old/open/")
+        root.press("Share this folder")
+        switch(root, "Public: anyone can read the objects")
+        address = root.field("Base URL of the objects").input_value()
+        root.finish("Share photos/old/open/", "Close")
+        root.go("buckets/photos/old/")
+        root.field("Select open/").check()
+        root.press(button)
+        if button == "Rename":
+            root.field("New name").fill(f"new-{root.page.viewport_size['width']}")
+        root.see("Public access to photos/old/open/ ends.")
+        look(root, button.lower())
+        root.finish(button, button)
+        root.call("PUT", "rest/buckets/photos/objects/old/open/a.txt", "a", {"content-type": "text/plain"})
+        assert status(f"{address}a.txt") == 403
+
+
 def create_link(visitor, lifetime, previous=""):
     visitor.field(lifetime).check()
     visitor.press("Create a link")
@@ -170,6 +191,7 @@ with chromium() as browser:
             content = "t" if "trip" in key else key[-5]
             root.call("PUT", f"rest/buckets/photos/objects/{key}", content, {"content-type": "text/plain"})
         publish_a_folder(root)
+        remove_public_folders(root)
         app.sign_in("app", os.environ["APP_SECRET"])
         share_a_folder(app, browser.new_page(viewport=size))
         share_an_object(app)

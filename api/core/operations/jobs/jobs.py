@@ -16,6 +16,7 @@ from api.core.operations.jobs.batches import Batch, BatchPlanner
 from api.core.operations.listings import listing_deadline
 from api.core.operations.names import check_bucket_name
 from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.permissions.sharing import end_sharing, removal_by_rename
 from api.runtime.http.messages import RequestLogFields
 from cluster.errors import Refused, suppress_refused, suppress_unavailable
 from metaraft.protocol.bucket_snapshots import parse_alias
@@ -93,6 +94,7 @@ class Jobs:
                 return await self._replay_rename_result_or_raise(scope, batch, acting, key)
             if batch.until is not None:
                 break
+            await end_sharing(self._access, scope.bucket, removal_by_rename(scope), *acting)
             command = RenamePrefix(scope, starter, batch.steps, call.new_object_owner_in_bucket(scope.to_bucket))
             with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, call, key)).job
@@ -124,6 +126,7 @@ class Jobs:
             raise Refused("InvalidArgument", reason)
         if scope.kind == "clone":
             check_bucket_name(scope.to_bucket)
+            self._access.buckets.check_name_not_reserved(scope.to_bucket, acting.call)
             await self._authorizer.require("s3:CreateBucket", scope.to_bucket, "", *acting)
         elif scope.kind == "rename":
             await self._batches.authorize_listing(scope.to_bucket, scope.to_prefix, acting)

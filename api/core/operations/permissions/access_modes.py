@@ -7,10 +7,13 @@ lists them. The two statements with which MinIO makes a bucket public count as t
 A **public folder** is written as one statement, with a second statement if everybody may list the folder. Clients
 such as `mc` respell and merge these statements. So the policy engine decides which folders are public, and closing a
 folder removes it from every statement that grants it to everybody.
+
+A published **website** is one statement, which lets everybody read the objects, but not list them. Turning the website
+off removes that statement, and so does every access mode but public-read.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from shlex import quote
 from typing import Any, Literal
 
@@ -32,6 +35,11 @@ type Openness = Literal["readable", "listed"]
 
 _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
 
+OBJECT_ACLS = "ACLs of its objects"
+"""The name of the exposure that stands for all object ACLs that were not read."""
+
+_WEBSITE_SID = "PublicWebsite"
+
 _FOLDER_ACTIONS = ({"s3:GetObject"}, {"s3:ListBucket"})
 """The actions of the two statements of a public folder."""
 
@@ -50,8 +58,8 @@ class Exposure(msgspec.Struct, frozen=True):
     """A policy statement or ACL that makes a bucket public regardless of its access mode, and how to remove that
     access.
 
-    `certain` is false if the exposure depends on the ACLs of objects, which the report does not read, or on the network
-    of the client.
+    `certain` is false if the exposure depends on the ACLs of objects that were not read, or on the network of the
+    client.
     """
 
     by: str
@@ -70,8 +78,8 @@ class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The access mode of a bucket. `other_statements` counts the statements of its policy that do not belong to the
     mode.
 
-    Only the response to closing a folder has the last two fields. `was_public` says whether that changed the policy,
-    and `folder_still_public` lists what may still let the public access or list keys in the folder.
+    Only the response to closing a folder has `was_public`, which says whether that changed the policy.
+    `folder_still_public` is empty, because closing a folder fails if the folder stays public.
     """
 
     access: AccessMode
@@ -122,19 +130,20 @@ def _policy_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
     # MinIO's two read-write statements grant more than the access mode public-read, so they are still reported as
     # public access beyond the mode (an `Exposure`).
     reading = _find_minio_statements(written, bucket, _MINIO_READ)
-    for statement, raw in zip(() if rules.policy is None else rules.policy.statements, written, strict=True):
-        if is_open_to_some_network(statement) and _parse_mode_statement(raw, bucket) is None and raw not in reading:
+    for statement, raw in _statements_with_text(rules):
+        is_open = is_open_to_some_network(statement) and statement.actions != {"s3:GetBucketLocation"}
+        if is_open and _parse_mode_statement(raw, bucket) is None and raw not in reading:
             yield from _statement_exposures(statement, raw, bucket, "")
 
 
 def _statement_exposures(statement: Statement, raw: msgspec.Raw, bucket: str, near: str) -> list[Exposure]:
     """Describe an open statement. If it has no Sid and only lets everybody read or list folders, name those folders
     that contain the folder `near` or are in it."""
-    folders, rest = _folders_of_statement(raw, bucket), raw
-    for folder in folders:
-        rest = _statement_without_folder(rest, bucket, folder) or msgspec.Raw(b"{}")
-    folders = [one for one in folders if one.startswith(near) or near.startswith(one)]
-    if folders and rest == msgspec.Raw(b"{}") and statement.actions in _FOLDER_ACTIONS and not statement.sid:
+    if _is_website_statement(raw, bucket):
+        return [Exposure("its website", f"`trilith website {bucket} --off`")]
+    if folders := [
+        one for one in _plain_folders(statement, raw, bucket) if one.startswith(near) or near.startswith(one)
+    ]:
         what = "public folder" if "s3:GetObject" in statement.actions else "public listing of"
         names = (f"{bucket}/{folder}" for folder in folders)
         return [Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`") for name in names]
@@ -144,16 +153,64 @@ def _statement_exposures(statement: Statement, raw: msgspec.Raw, bucket: str, ne
     return [Exposure(by, remedy, is_public)]
 
 
+def _plain_folders(statement: Statement, raw: msgspec.Raw, bucket: str) -> list[str]:
+    """Return the folders of a statement that has no Sid and only lets everybody read or list folders, as the statements
+    of `trilith share --public` do. Return an empty list for any other statement."""
+    folders, rest = _folders_of_statement(raw, bucket), raw
+    for folder in folders:
+        rest = _statement_without_folder(rest, bucket, folder) or msgspec.Raw(b"{}")
+    return folders if rest == msgspec.Raw(b"{}") and statement.actions in _FOLDER_ACTIONS and not statement.sid else []
+
+
+def find_public_folders(rules: Rules, bucket: str) -> tuple[list[str], list[str]]:
+    """Return the folders that the policy opens in the way of `trilith share --public`, and the folders that its other
+    statements open."""
+    plain: dict[str, None] = {}
+    others: dict[str, None] = {}
+    for statement, raw in _statements_with_text(rules):
+        folders = _plain_folders(statement, raw, bucket)
+        (plain if folders else others).update(dict.fromkeys(folders or _folders_of_statement(raw, bucket)))
+    return [*plain], [*others]
+
+
+def policy_without_public_folders(rules: Rules, bucket: str, folders: Collection[str]) -> str | None:
+    """Return the policy without what `trilith share --public` has written for these folders, or None if no statement is
+    left."""
+    kept = []
+    for statement, raw in _statements_with_text(rules):
+        rest: msgspec.Raw | None = raw
+        for folder in _plain_folders(statement, raw, bucket):
+            if rest is not None and folder in folders:
+                rest = _statement_without_folder(rest, bucket, folder)
+        kept += [] if rest is None else [rest]
+    policy = None if rules.policy is None else rules.policy.text
+    return policy if kept == _written_statements(rules) else _replace_statements(policy, kept)
+
+
+def _statements_with_text(rules: Rules) -> Iterator[tuple[Statement, msgspec.Raw]]:
+    return zip(() if rules.policy is None else rules.policy.statements, _written_statements(rules), strict=True)
+
+
 def _written_statements(rules: Rules) -> list[msgspec.Raw]:
-    return [] if rules.policy is None else _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
+    return _decode_statements(None if rules.policy is None else rules.policy.text)
+
+
+def honours_public_acls(rules: Rules) -> bool:
+    """Return whether an ACL can make the bucket or one of its objects public."""
+    return not (rules.ownership == "BucketOwnerEnforced" or rules.block.ignore_acls or rules.is_restricted_to_owner)
 
 
 def _acl_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
-    if rules.ownership == "BucketOwnerEnforced" or rules.block.ignore_acls:
+    if not honours_public_acls(rules):
         return
     if grants := public_grants(rules.acl):
         granted = ", ".join(f"{grant.permission} for {grant.grantee.rpartition('/')[2]}" for grant in grants)
         yield Exposure(f"its ACL ({granted})", f"`aws s3api put-bucket-acl --bucket {bucket} --acl private`")
+    yield Exposure(OBJECT_ACLS, remedy_for_object_acls(rules, bucket), certain=False)
+
+
+def remedy_for_object_acls(rules: Rules, bucket: str) -> str:
+    """Return the command that makes a bucket ignore the public ACLs of all its objects."""
     flags = {  # put-public-access-block replaces all four flags, so the command must repeat the others
         "BlockPublicAcls": True,
         "IgnorePublicAcls": True,
@@ -161,8 +218,7 @@ def _acl_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
         "RestrictPublicBuckets": rules.block.restrict_buckets,
     }
     block = ",".join(f"{name}=true" for name, value in flags.items() if value)
-    remedy = f"`aws s3api put-public-access-block --bucket {bucket} --public-access-block-configuration {block}`"
-    yield Exposure("ACLs of its objects", remedy, certain=False)
+    return f"`aws s3api put-public-access-block --bucket {bucket} --public-access-block-configuration {block}`"
 
 
 class _RawPolicy(msgspec.Struct, omit_defaults=True):
@@ -211,20 +267,61 @@ def split_policy_into_mode_and_rest(policy: str | None, bucket: str) -> tuple[Ac
 def policy_with_access_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
     """Return the policy with its access mode replaced, or None if no statement is left."""
     _, statements = split_policy_into_mode_and_rest(policy, bucket)
+    if mode != "public-read":
+        statements = [raw for raw in statements if not _is_website_statement(raw, bucket)]
     if mode != "private":
         statements.append(msgspec.Raw(msgspec.json.encode(_access_mode_statement(mode, bucket))))
     return _replace_statements(policy, statements)
 
 
+def policy_with_website(policy: str | None, bucket: str, *, is_published: bool) -> str | None:
+    """Return the policy with or without the statement of a website, or None if no statement is left."""
+    if publishes_website(policy, bucket) == is_published:
+        return policy
+    kept = [raw for raw in _decode_statements(policy) if not _is_website_statement(raw, bucket)]
+    return _replace_statements(
+        policy, kept + [msgspec.Raw(msgspec.json.encode(_website_statement(bucket)))] * is_published
+    )
+
+
+def publishes_website(policy: str | None, bucket: str) -> bool:
+    """Return whether a policy has the statement of a website."""
+    return any(_is_website_statement(raw, bucket) for raw in _decode_statements(policy))
+
+
+def is_website_by_access_mode(policy: str | None, bucket: str) -> bool:
+    """Return whether a website would be public only through the mode public-read, which also allows listing."""
+    return split_policy_into_mode_and_rest(policy, bucket)[0] == "public-read" and not publishes_website(policy, bucket)
+
+
+def _website_statement(bucket: str) -> dict[str, object]:
+    return {"Sid": _WEBSITE_SID, **_public_folder_statement(bucket, "", "readable")}
+
+
+def _is_website_statement(raw: msgspec.Raw, bucket: str) -> bool:
+    found = msgspec.json.decode(raw)
+    return (
+        found.get("Sid") == _WEBSITE_SID
+        and _folders_of_statement(raw, bucket) == [""]
+        and as_list(found.get("Action")) == ["s3:GetObject"]
+    )
+
+
+def _decode_statements(policy: str | None) -> list[msgspec.Raw]:
+    return [] if policy is None else _raw_statements(msgspec.json.decode(policy, type=_RawPolicy))
+
+
 def policy_with_public_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
     """Return the policy with the public access to a folder replaced, or removed if `openness` is None. Returns None if
     no statement is left."""
-    written = [] if policy is None else _raw_statements(msgspec.json.decode(policy, type=_RawPolicy))
+    written = _decode_statements(policy)
     others = split_policy_into_mode_and_rest(policy, bucket)[1]
 
     def is_replaced(raw: msgspec.Raw) -> bool:
         actions = {*as_list(msgspec.json.decode(raw).get("Action"))}
-        return raw in others and (openness is None or actions in _FOLDER_ACTIONS)
+        return raw in others and (
+            openness is None or (actions in _FOLDER_ACTIONS and not _is_website_statement(raw, bucket))
+        )
 
     kept = [
         *filter(None, (_statement_without_folder(raw, bucket, folder) if is_replaced(raw) else raw for raw in written))

@@ -4,7 +4,7 @@ A change is checked against the other rules of the bucket. If those rules change
 repeated.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -32,13 +32,20 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.permissions.access_modes import (
     AccessMode,
     AccessReport,
+    Exposure,
     Openness,
     build_access_report,
     find_folder_exposures,
+    find_public_folders,
+    is_website_by_access_mode,
     policy_with_access_mode,
     policy_with_public_folder,
+    policy_with_website,
+    policy_without_public_folders,
 )
 from api.core.operations.permissions.accounts import Accounts
+from api.core.operations.permissions.privacy import refuse_if_public, verify_exposures
+from api.core.operations.settings.website import WEBSITE
 from cluster.errors import Refused, Unavailable
 from cluster.text import decode_text
 from metaraft.protocol.iam.model import (
@@ -134,32 +141,95 @@ class BucketAccess:
 
     async def set_access_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
-        the policy gets too large), Unavailable (AccessChanged)."""
-        edit = partial(policy_with_access_mode, bucket=bucket, mode=mode)
-        return build_access_report((await self._edit_policy(bucket, edit, call, opens=mode != "private"))[0], bucket)
+        the policy gets too large), Unavailable (AccessChanged).
+
+        If the mode is private and other rules keep the bucket public, sets the mode and raises Refused (StillPublic).
+        """
+        rules, _ = await self._edit_policy(
+            bucket, lambda old: policy_with_access_mode(_policy_text(old), bucket, mode), call, opens=mode != "private"
+        )
+        report = build_access_report(rules, bucket)
+        if mode != "private":
+            return report
+        refuse_if_public(bucket, await self._verify(rules, bucket, "", report.still_public, call))
+        return msgspec.structs.replace(report, still_public=())
 
     async def set_folder_access(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
         """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_access_mode`."""
-        edit = partial(policy_with_public_folder, bucket=bucket, folder=folder, openness=openness)
-        rules, has_changed = await self._edit_policy(bucket, edit, call, opens=openness is not None)
+        rules, has_changed = await self._edit_policy(
+            bucket,
+            lambda old: policy_with_public_folder(_policy_text(old), bucket, folder, openness),
+            call,
+            opens=openness is not None,
+        )
         report = build_access_report(rules, bucket)
         if openness is not None:
             return report
         exposures = find_folder_exposures(rules, bucket, folder)
-        return msgspec.structs.replace(report, was_public=has_changed, folder_still_public=exposures)
+        refuse_if_public(f"{bucket}/{folder}", await self._verify(rules, bucket, folder, exposures, call))
+        return msgspec.structs.replace(report, was_public=has_changed)
+
+    async def close_public_folders(self, bucket: str, folders: Collection[str], call: Call) -> None:
+        """Remove what `set_folder_access` has opened for these folders. Raises Unavailable (AccessChanged)."""
+        edit = partial(policy_without_public_folders, bucket=bucket, folders=folders)
+        await self._edit_policy(bucket, edit, call, opens=False)
+
+    async def open_website(self, bucket: str, call: Call) -> None:
+        """Let everybody read the objects of a bucket, but not list them. Raises the errors of `set_access_mode`.
+
+        If the bucket already is a website through the access mode public-read, that mode is replaced.
+        """
+        is_website = await WEBSITE.get(self.buckets, bucket, call) is not None
+
+        def edit(old: Rules) -> str | None:
+            policy = _policy_text(old)
+            if is_website and is_website_by_access_mode(policy, bucket):
+                policy = policy_with_access_mode(policy, bucket, "private")
+            return policy_with_website(policy, bucket, is_published=True)
+
+        await self._edit_policy(bucket, edit, call, opens=True)
+
+    async def remove_website(self, bucket: str, call: Call) -> Rules:
+        """Close what `open_website` has opened, stop serving the website, and return the bucket's new rules."""
+        rules, _ = await self._edit_policy(
+            bucket, lambda old: policy_with_website(_policy_text(old), bucket, is_published=False), call, opens=False
+        )
+        await WEBSITE.put(self.buckets, bucket, None, call)
+        return rules
+
+    async def turn_website_off(self, bucket: str, call: Call) -> None:
+        """Remove the website. Then raise Refused (StillPublic) if anything but a public subfolder keeps the bucket
+        public."""
+        rules = await self.remove_website(bucket, call)
+        rest = policy_without_public_folders(rules, bucket, {*find_public_folders(rules, bucket)[0]} - {""})
+        if not rules.is_restricted_to_owner:
+            rules = replace(rules, policy=None if rest is None else parse(rest, "bucket", bucket))
+        exposures = await self._verify(rules, bucket, "", find_folder_exposures(rules, bucket, ""), call)
+        refuse_if_public(f"the website is off, but {bucket}", exposures)
+
+    async def _verify(
+        self, rules: Rules, bucket: str, folder: str, exposures: Iterable[Exposure], call: Call
+    ) -> list[Exposure]:
+        return await verify_exposures(self.buckets.meta, rules, bucket, folder, exposures, call.without_authorization())
 
     async def _edit_policy(
-        self, bucket: str, edit: Callable[[str | None], str | None], call: Call, *, opens: bool
+        self, bucket: str, edit: Callable[[Rules], str | None], call: Call, *, opens: bool
     ) -> tuple[Rules, bool]:
         """Edit a bucket's policy. Return the bucket's new rules, and whether the policy has changed."""
         # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
-        before = (await self.rules(bucket, call)).policy
-        document = edit(None if before is None else before.text)
+        old = await self.rules(bucket, call)
+        if (document := edit(old)) == _policy_text(old) and not opens:
+            return old, False
+        before = old.policy
         policy = None if document is None else parse(document, "bucket", bucket)
         if policy is not None and before is not None and before.incarnations:
             policy = policy.bind(before.incarnations)
 
+        is_stored = False
+
         def accept(rules: Rules) -> None:
+            if is_stored:  # the call's later reads and commits repeat this check
+                return
             if _encode_stored_policy(before) != _encode_stored_policy(rules.policy):
                 raise Unavailable(
                     "AccessChanged", f"the policy of the bucket {bucket!r} has just been changed; try again"
@@ -173,6 +243,7 @@ class BucketAccess:
         stored = _encode_stored_policy(policy)
         if has_changed := stored != _encode_stored_policy(before):
             await self.buckets.set_setting(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+        is_stored = True
         return replace(rules, policy=policy), has_changed
 
     # ---- ACL, ownership, public access block
@@ -259,6 +330,10 @@ def _may_still_change_policy(policy: Policy, bucket: str, rules: Rules, call: Ca
     changed = replace(rules, policy=policy)
     arn = f"arn:aws:s3:::{bucket}"
     return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
+
+
+def _policy_text(rules: Rules) -> str | None:
+    return None if rules.policy is None else rules.policy.text
 
 
 def _encode_stored_policy(policy: Policy | None) -> str | None:

@@ -11,7 +11,7 @@ import hmac
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from urllib.parse import quote
 
@@ -22,6 +22,7 @@ from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
 from api.core.access.principal import Context, Principal
+from api.core.operations.buckets import Buckets
 from api.core.operations.names import decode_key
 from api.core.operations.operations import Operations
 from api.core.operations.settings.setting import Setting
@@ -87,6 +88,26 @@ def link_path(bucket: str, key: str, token: str) -> str:
     """
     safe = "/" if {".", ".."}.isdisjoint(key.split("/")) else ""
     return f"/{bucket}/{quote(key, safe=safe)}?{LINK_PARAMETER}={token}"
+
+
+async def read_links(buckets: Buckets, bucket: str, call: Call, now_s: float) -> list[Link]:
+    """Return all unexpired links of a bucket, without authorizing the caller."""
+    shards = [await shard.get(buckets, bucket, call) for shard in _SHARDS.values()]
+    return [link for shard in shards for link in _unexpired(shard, now_s)]
+
+
+async def remove_links(buckets: Buckets, bucket: str, link_ids: Collection[str], call: Call) -> None:
+    """Revoke links, without authorizing the caller."""
+
+    def without_links(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
+        return tuple(one for one in before or () if one.id not in link_ids) or None
+
+    for digit in sorted({link_id[0] for link_id in link_ids}):
+        await _SHARDS[digit].update(buckets, bucket, without_links, call, sorted(link_ids))
+
+
+def _unexpired(links: tuple[Link, ...] | None, now_s: float) -> list[Link]:
+    return [one for one in links or () if not 0 < one.expires_s <= now_s]
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +203,7 @@ class Links:
         stored: tuple[Link, ...] = ()
         with suppress_refused("NoSuchBucket"):
             stored = await _SHARDS[token[0]].get(self.operations.buckets, bucket, call) or ()
-        if (link := next((one for one in self._drop_expired_links(stored) if one.id == parsed[1]), None)) is None:
+        if (link := next((one for one in _unexpired(stored, self.now()) if one.id == parsed[1]), None)) is None:
             return None
         known = await self.keyring.verify_secret(
             link.access_key,
@@ -205,18 +226,14 @@ class Links:
             link.owner == caller.arn and caller.key_policy is None
         )
 
-    def _drop_expired_links(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
-        return tuple(one for one in links if not 0 < one.expires_s <= self.now())
-
     async def _read_all_links(self, bucket: str, call: Call) -> list[Link]:
-        shards = [await shard.get(self.operations.buckets, bucket, call) for shard in _SHARDS.values()]
-        return [link for shard in shards for link in self._drop_expired_links(shard or ())]
+        return await read_links(self.operations.buckets, bucket, call, self.now())
 
     async def _replace_link(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
         """Replace the link with this id by the links in `new`, and drop the expired links from the same bucket
         setting."""
 
         def with_link_replaced(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
-            return (*(one for one in self._drop_expired_links(before or ()) if one.id != link_id), *new) or None
+            return (*(one for one in _unexpired(before, self.now()) if one.id != link_id), *new) or None
 
         await _SHARDS[link_id[0]].update(self.operations.buckets, bucket, with_link_replaced, call, (link_id, len(new)))

@@ -13,7 +13,6 @@ from api.client.progress import escape_for_terminal
 from api.client.terminal import print_message
 from api.client.value_warnings import (
     has_unexpanded_variable,
-    permissions_warning,
     prefix_warning,
     size_unit_warning,
     suffix_warning,
@@ -93,7 +92,7 @@ def _warning_for_value(text: str, path: tuple[str, ...]) -> str:
         return "the value contains a variable, but variables are not expanded"
     match path[2:]:
         case ("rights", _):
-            return permissions_warning(text)
+            return prefix_warning(text.partition("/")[2])
         case ("lifecycle" | "replication" | "notification" | "inventory", "prefix"):
             return prefix_warning(text, path[1])
         case ("notification", "suffix"):

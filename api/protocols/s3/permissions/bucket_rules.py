@@ -53,7 +53,13 @@ class BucketAccessHandlers:
             "GetPublicAccessBlock": self.get_public_access_block,
             "PutPublicAccessBlock": self.set_public_access_block,
             "DeletePublicAccessBlock": self.delete_public_access_block,
+            "DeleteBucketWebsite": self.delete_website,
         }
+
+    async def delete_website(self, request: S3Request) -> Response:
+        """Handle DeleteBucketWebsite: stop serving the website, and close what `trilith website` has opened."""
+        await self.acls.access.remove_website(request.bucket, request.call)
+        return no_content_response()
 
     # ---- policy
 

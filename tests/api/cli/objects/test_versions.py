@@ -101,6 +101,7 @@ def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() 
     upload = {"upload_id": "cafe", "bucket": "box", "key": "b", "created": "t"}
     steps = (
         json_response(name="box"),
+        json_response(changes=[]),
         json_response(versions=[version("a", "02", deleted=True), version("a", "01")], **NOTHING),
         answering(204),
         json_response(versions=[version("a", "02", deleted=True)], **NOTHING),
@@ -114,6 +115,7 @@ def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() 
     assert json.loads(done.stdout) == {"bucket": "box", "objects_removed": 1}
     assert requests(script) == [
         "GET /buckets/box",
+        "GET /buckets/box/removals/bucket",
         "GET /buckets/box/versions?limit=1000",
         "DELETE /buckets/box/objects/a?version=01",
         "GET /buckets/box/versions?limit=1000",

@@ -160,8 +160,9 @@ async def test_a_policy_for_everybody_in_a_network_is_not_called_private() -> No
     async with commands() as (trilith, cluster):
         await cluster.call("PUT", "/buckets/default/policy", json.dumps({"Statement": [local]}).encode())
         await trilith("share", "default/party/", "--public")
-        said = (await trilith("share", "default/party/", "--private")).stderr
-        assert ("private" in said, "statement 1 of its policy, for some networks" in said) == (False, True)
+        said = (await trilith("share", "default/party/", "--private", code=1)).stderr
+        assert "possibly still public through statement 1 of its policy, for some networks" in said
+        await trilith("bucket", "set", "default", "--access", "private", code=1)
         assert "private, but possibly still public" in (await trilith("bucket", "show", "default")).stdout
 
 

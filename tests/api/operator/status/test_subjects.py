@@ -47,7 +47,7 @@ from metaraft.protocol.commands.backups import (
     SetBackupSchedule,
     StartBackup,
 )
-from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.buckets import DeleteBucket, SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.edges import EdgeReport
 from metaraft.protocol.commands.lifecycle import SetLifecycle
@@ -383,6 +383,32 @@ async def the_steward_lacks_the_key_for_a_rewrite(_patch):
 async def a_quota_is_reached(_patch):
     async with watched(1) as w:
         await send(w, "PUT", "/buckets/default/quota", {"objects_max": 1})
+        yield w
+
+
+@breaks("grants", "cover more than a folder: 'default/docs/team' of the user ann", None, "advice")
+async def permissions_have_a_partial_name(_patch):
+    async with watched(1) as w:
+        await w.facts()
+        user = {"name": "ann", "buckets": ["default/docs/team", "default/a/"], "rights": ["read"], "partial_name": True}
+        await send(w, "POST", "/users", user)
+        yield w
+
+
+@breaks("grants", "a bucket that does not exist: 'box' of the user ann", None, "advice")
+async def permissions_have_outlived_their_bucket(_patch):
+    async with watched(1) as w:
+        await w.cluster.put("/buckets/box")
+        await send(w, "POST", "/users", {"name": "ann", "buckets": ["box"], "rights": ["read"]})
+        await w.commit(DeleteBucket("box"))
+        yield w
+
+
+@breaks("grants", "everybody may list the files of a website: default", None, "advice")
+async def a_website_can_be_listed(_patch):
+    async with watched(1) as w:
+        await send(w, "PUT", "/buckets/default/website", {"index": "index.html"})
+        await send(w, "PUT", "/buckets/default/access", {"access": "public-read"})
         yield w
 
 

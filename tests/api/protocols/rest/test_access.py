@@ -1,7 +1,9 @@
 """Bucket policies and access modes in the native dialect."""
 
 import json
+from functools import partial
 
+from api.core.operations.permissions import privacy
 from tests.api.protocols.s3.example_requests import OWNERSHIP
 from tests.api.protocols.s3.signed_client import two_users
 from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
@@ -79,9 +81,11 @@ async def test_all_that_keeps_a_private_bucket_public_is_named() -> None:
         cluster, ann = users.cluster, users.ann
 
         async def still_public() -> dict[str, bool]:
-            answer = (await cluster.put("/buckets/anns/access", b'{"access": "private"}')).json
-            assert (await cluster.get("/buckets/anns/access")).json == answer
-            return {each["by"]: each["certain"] for each in answer.get("still_public", ())}
+            closed = await cluster.call("PUT", "/buckets/anns/access", b'{"access": "private"}')
+            exposures = (await cluster.get("/buckets/anns/access")).json.get("still_public", ())
+            assert closed.status == (409 if exposures else 200)
+            assert not exposures or exposures[0]["by"] in closed.json["message"]
+            return {each["by"]: each["certain"] for each in exposures}
 
         async def block(flag: str) -> None:
             body = f"<PublicAccessBlockConfiguration><{flag}>true</{flag}></PublicAccessBlockConfiguration>"
@@ -105,6 +109,31 @@ async def test_all_that_keeps_a_private_bucket_public_is_named() -> None:
         assert (await users.anonymous("GET", "/anns")).status == 403
 
 
+async def test_private_and_off_fail_while_the_acl_of_any_version_is_public(monkeypatch) -> None:
+    async with two_users() as users:
+        cluster, ann = users.cluster, users.ann
+
+        async def statuses() -> list[int]:
+            calls = [("DELETE", f"public?folder={folder}", None) for folder in ("a/", "a-x/")]
+            calls += [("PUT", "access", b'{"access": "private"}'), ("DELETE", "website", None)]
+            return [(await cluster.call(method, f"/buckets/anns/{path}", body)).status for method, path, body in calls]
+
+        await ann("DELETE", "/anns?publicAccessBlock")
+        await ann("PUT", "/anns?ownershipControls", OWNERSHIP.format("ObjectWriter").encode())
+        await cluster.put("/buckets/anns/versioning", b'{"versioning": "enabled"}')
+        assert await statuses() == [200, 200, 200, 200]
+        version = (await ann("PUT", "/anns/a-x/k", headers={"x-amz-acl": "public-read"})).headers["x-amz-version-id"]
+        await ann("PUT", "/anns/a-x/k")
+        assert (await users.anonymous("GET", f"/anns/a-x/k?versionId={version}")).status == 200
+        monkeypatch.setattr(privacy, "ListVersions", partial(privacy.ListVersions, limit=1))
+        assert await statuses() == [200, 409, 409, 409]
+        await ann("DELETE", f"/anns/a-x/k?versionId={version}")
+        assert await statuses() == [200, 200, 200, 200]
+        monkeypatch.setattr(privacy, "ACL_SCAN_S_MAX", 0)
+        unread = await cluster.call("PUT", "/buckets/anns/access", b'{"access": "private"}')
+        assert "too many to read" in refused(unread, 409, "StillPublic")["message"]
+
+
 async def test_a_bucket_that_minio_made_public_has_the_mode_public_read() -> None:
     def policy(on_bucket: str, on_objects: str) -> bytes:
         statements = [
@@ -121,7 +150,7 @@ async def test_a_bucket_that_minio_made_public_has_the_mode_public_read() -> Non
     writing = "PutObject AbortMultipartUpload DeleteObject GetObject ListMultipartUploadParts"
     async with running_cluster() as cluster:
         for document, mode, exposures in (
-            (policy("GetBucketLocation", "GetObject"), "private", 2),
+            (policy("GetBucketLocation", "GetObject"), "private", 1),
             (policy("ListBucket GetBucketLocation", "GetObject"), "public-read", 0),
             (policy("GetBucketLocation ListBucket ListBucketMultipartUploads", writing), "public-read", 2),
         ):

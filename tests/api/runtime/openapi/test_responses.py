@@ -87,8 +87,11 @@ async def test_the_rest_api_does_what_its_document_says() -> None:
         await call("encrypt_existing")
         await call("put_compression", {"compress": True})
         await call("put_website", {"index": "index.html"})
-        await call("put_policy", POLICY)
         await call("put_access", {"access": "private"})
+        await call("put_policy", POLICY)
+        await call("make_public", folder="a/")
+        for name in ("plan_removal", "announce_removal"):
+            assert (await call(name, {"prefixes": ["a/"]}))["changes"]
         await call("put_lifecycle", LIFECYCLE)
         await call("put_replication", REPLICATION)
         await call("check_replication")
@@ -109,7 +112,7 @@ async def test_the_rest_api_does_what_its_document_says() -> None:
         assert (await call("run_transaction", {"operations": [put]}, may_fail=True))["operation"] == 0
         assert (await call("plan_lifecycle", LIFECYCLE, days=9))["due"]
         await call("abort_upload", upload=(await call("create_upload"))["upload_id"])
-        for name in ("hold", "retention", "object", "website", "policy", "lifecycle", "replication", "encryption"):
+        for name in ("hold", "retention", "object", "policy", "website", "lifecycle", "replication", "encryption"):
             await call(f"delete_{name}")
         await call("create_bucket", bucket="empty")
         await call("delete_bucket", bucket="empty")

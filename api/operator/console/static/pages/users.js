@@ -41,11 +41,16 @@ const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}
 
 // ---- permissions
 
-// Returns { grants } from a form, or {} if the form does not select specific buckets.
+const isPartialName = (resource) => resource.includes("/") && !resource.endsWith("/");
+
+// Returns { grants } from a form, or {} if the form does not select specific buckets. A name means a folder, unless the
+// user asks for partial names.
 function grantsFromForm(form) {
   if (["all", "none"].includes(form.get("kind"))) return {};
-  const grants = form.getAll("resource").map((resource, row) => ({ buckets: [resource.includes("/") ? resource.trimStart() : resource.trim()], rights: form.getAll(`permissions-${row}`) }));
-  return { grants: grants.filter(({ buckets }) => buckets[0]) };
+  const partial = form.has("partial_name") ? { partial_name: true } : {};
+  const asFolder = (resource) => (isPartialName(resource) && !partial.partial_name ? `${resource}/` : resource);
+  const grants = form.getAll("resource").map((resource, row) => ({ buckets: [resource.includes("/") ? asFolder(resource.trimStart()) : resource.trim()], rights: form.getAll(`permissions-${row}`) }));
+  return { grants: grants.filter(({ buckets }) => buckets[0]), ...partial };
 }
 
 const NEW_ROW = { resource: "", rights: ["read", "list"] };
@@ -55,6 +60,8 @@ const NEW_ROW = { resource: "", rights: ["read", "list"] };
 function PermissionFields({ all, none, isNarrow = false, current }) {
   const [kind, setKind] = useState(isNarrow || current ? "some" : "all");
   const [rows, setRows] = useState(current?.flatMap((grant) => grant.buckets.map((resource) => ({ resource, rights: grant.rights }))) ?? [NEW_ROW]);
+  const [hadPartialName] = useState(rows.some(({ resource }) => isPartialName(resource)));
+  const setResource = (row, resource) => setRows(rows.map((one, at) => (at === row ? { ...one, resource } : one)));
   return html`
     ${!current && html`
       <fieldset class="options">
@@ -67,12 +74,15 @@ function PermissionFields({ all, none, isNarrow = false, current }) {
     ${kind === "some" && html`
       ${rows.map(({ resource, rights: permissions }, row) => html`
         <label>Bucket or folder
-          <input name="resource" required=${rows.length === 1} defaultValue=${resource} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" />
+          <input name="resource" required=${rows.length === 1} value=${resource} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" onInput=${(event) => setResource(row, event.target.value)} />
         </label>
         <fieldset><legend>Allowed actions</legend><div class="choices">
           ${PERMISSIONS.map(([value, text]) => html`<label><input type="checkbox" name=${`permissions-${row}`} value=${value} defaultChecked=${permissions.includes(value)} /> ${text}</label>`)}
         </div></fieldset>
       `)}
+      ${rows.some(({ resource }) => isPartialName(resource)) && html`
+        <label><input type="checkbox" role="switch" name="partial_name" defaultChecked=${hadPartialName} /> Include all keys that begin with a name that has no trailing slash</label>
+      `}
       <button type="button" class="link" onClick=${() => setRows([...rows, NEW_ROW])}>Add a bucket or folder</button>
     `}
   `;

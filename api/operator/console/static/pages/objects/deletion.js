@@ -7,6 +7,7 @@ import { useLoaded } from "../../parts/fields.js";
 import { baseName, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify } from "../../parts/notices.js";
+import { SharingPlan, endSharing } from "../../parts/removal.js";
 
 const BATCH = 1000;
 
@@ -40,11 +41,14 @@ export function Deletion({ bucket, chosen, versioned, onDone, onClose }) {
     const refused = [];
     setState({ deleted, busy: true });
     try {
+      await endSharing(bucket, { prefixes });
       for await (const batch of batches(bucket, chosen, signal)) {
         if (batch.length) refused.push(...(await deleteKeys(bucket, batch, signal)));
         deleted += batch.length;
         setState({ deleted, busy: true });
       }
+      const kept = new Set(refused.map(({ Key }) => Key));
+      await endSharing(bucket, { keys: keys.filter((key) => !kept.has(key)) });
     } catch (error) {
       onDone();
       if (!signal.aborted) setState({ deleted, error: error.message });
@@ -67,6 +71,7 @@ export function Deletion({ bucket, chosen, versioned, onDone, onClose }) {
       <form onSubmit=${run}>
         <p>Delete <strong class="break">${names}</strong>?
           ${versioned ? " Previous versions are kept, and can be restored." : unversionedHint}</p>
+        <${SharingPlan} bucket=${bucket} removal=${chosen} />
         ${state.busy && html`<progress aria-label="Deleting" /><p role="status">${plural(state.deleted, "object")} deleted</p>`}
         ${state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${state.error}</p>`}
         <footer>

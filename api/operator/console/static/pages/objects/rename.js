@@ -8,6 +8,7 @@ import { ObjectErrors } from "../../parts/fields.js";
 import { baseName, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify } from "../../parts/notices.js";
+import { SharingPlan, endSharing } from "../../parts/removal.js";
 
 const OPERATIONS_MAX = 100; // the maximum number of operations in one transaction
 const PROBLEMS_MAX = 100; // stop after this many failures, because the rest will probably fail too
@@ -59,14 +60,17 @@ export function Rename({ bucket, from, versioned, onDone, onRenamed, onClose }) 
   const [typed, setTyped] = useState(baseName(from).replace(/\/$/, ""));
   const name = typed.replace(/^\/+|\/+$/g, "");
   const to = folder + name + (isFolder ? "/" : "");
+  const isApart = !to.startsWith(from) && !from.startsWith(to);
+  const removal = isFolder ? { prefixes: [from], to_prefix: isApart ? to : undefined } : { keys: [from] };
 
   async function rename() {
     if (name.split("/").some((part) => ["", ".", ".."].includes(part))) throw new Error("Each part of the name between slashes must be non-empty, and cannot be . or ..");
-    if (!isFolder) return move(bucket, [from], from, to).then(() => []);
+    if (!isFolder) return move(bucket, [from], from, to).then(() => endSharing(bucket, removal)).then(() => []);
     if (to.startsWith(from)) throw new Error("A folder cannot be moved into itself.");
     const isKnown = merged === to;
     setMerged(to);
     if (!isKnown && await hasObjects(bucket, to)) throw new Error("A folder with this name already exists. You can merge the two folders. No object will be overwritten.");
+    await endSharing(bucket, removal);
     let moved = 0;
     return moveFolder(bucket, from, to, aborter.current.signal, (count) => setState({ busy: true, moved: (moved += count) }));
   }
@@ -92,6 +96,7 @@ export function Rename({ bucket, from, versioned, onDone, onRenamed, onClose }) 
         <label>New name<input required value=${typed} disabled=${busy} spellcheck="false" autocapitalize="off" autofocus onInput=${(event) => setTyped(event.target.value)} /></label>
         <p class="muted">Use a slash in the name to move into a subfolder. Only the name and the modification time change.
           ${versioned && " Previous versions and their locks stay under the old name."}</p>
+        ${!busy && to !== from && html`<${SharingPlan} bucket=${bucket} removal=${removal} />`}
         ${busy && isFolder && html`<progress aria-label="Renaming" /><p role="status">${plural(moved, "object")} renamed</p>`}
         ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${error}</p>`}
         ${problems && html`<${ObjectErrors} title=${`${problems.length < PROBLEMS_MAX ? "" : "At least "}${plural(problems.length, "object is", "objects are")} still in the old folder:`} items=${problems} />`}

@@ -79,10 +79,8 @@ function PublicFolder({ bucket, folder, origin, onChange }) {
   const path = bucketPath(bucket, `/public${queryString({ folder }) || "?folder="}`);
   async function change(event, method, body) {
     const input = event.target;
-    await callApi(method, path, body).then(({ folder_still_public: [exposure] = [] }) => {
-      if (exposure) notifyError(new Error(`This folder ${exposure.certain ? "is still" : "may still be"} public, because of ${exposure.by}.`));
-    }, (error) => {
-      input.checked = !input.checked;
+    await callApi(method, path, body).catch((error) => {
+      if (error.code !== "StillPublic") input.checked = !input.checked;
       notifyError(error);
     });
     report.reload();

@@ -2,13 +2,14 @@
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi, defaultIfNotFound, hasPermission } from "../../parts/api.js";
-import { Confirm } from "../../parts/dialog.js";
+import { FormDialog } from "../../parts/dialog.js";
 import { Section, WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify, notifyError } from "../../parts/notices.js";
 import { PolicyEditor, PolicySimulator, loadUserNames } from "../../parts/policy_editor.js";
 import { useAllowedBucketPages } from "../../parts/allowed_pages.js";
+import { SharingPlan } from "../../parts/removal.js";
 import { navigate, routeUrl } from "../../parts/route.js";
 import { Tags } from "../../parts/tags.js";
 import { BucketEncryption } from "../encryption.js";
@@ -191,7 +192,7 @@ export function Settings({ route, session, status }) {
             <button class="danger" onClick=${() => setConfirmingDelete(true)}>Delete the bucket</button></div>
         <//>
       <//>
-      ${isConfirmingDelete && html`<${Confirm} title="Delete the bucket" action="Delete" onSubmit=${remove} onClose=${() => setConfirmingDelete(false)}>The bucket <strong>${bucket}</strong> and its settings will be deleted.<//>`}
+      ${isConfirmingDelete && html`<${FormDialog} danger title="Delete the bucket" action="Delete" onSubmit=${remove} onClose=${() => setConfirmingDelete(false)}><p>The bucket <strong>${bucket}</strong> and its settings will be deleted.</p><${SharingPlan} bucket=${bucket} /><//>`}
     </main>
   `;
 }

@@ -12,8 +12,7 @@ export function Website({ bucket }) {
   const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [path]);
   const [isEditing, setEditing] = useState(false);
   async function change(method, body, notice) {
-    await callApi(method, path, body);
-    found.reload();
+    await callApi(method, path, body).finally(found.reload);
     notify(notice);
   }
   const save = (form) => change("PUT", { index: form.get("index"), error: form.get("error") || null, rules: found.data.website?.rules ?? [] }, "The website is saved.");
