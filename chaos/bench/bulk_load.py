@@ -28,6 +28,7 @@ from metaraft.state.versions import ObjectLocation, locate_object, newest_versio
 from metaraft.storage.database import Store
 from metaraft.storage.inspect import AppliedRow, read_applied_index_row, set_hash_to_bytes
 from metaraft.storage.member_folder import open_journal, store_directory
+from metaraft.storage.page_tracker import save_checksums_of_copy
 
 OBJECT_BYTES = 64
 """The size of each loaded object. The content is stored in the metadata, so ten million objects of 4 KiB would need
@@ -93,6 +94,7 @@ class BulkLoad:
                     # Without this flush, the members' first commits would wait until the copied database is written to
                     # disk.
                     os.fsync(copy.fileno())
+                save_checksums_of_copy(file)
                 journal.set_term(term, None)
                 journal.reset(index, term)
                 journal.sync()

@@ -44,6 +44,7 @@ from metaraft.snapshot import batches
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import open_journal, store_directory
+from metaraft.storage.page_tracker import save_checksums_of_copy
 
 INLINE_BYTES = 4 * KIB
 """The size of each object, which is the largest size that is stored in the metadata by default."""
@@ -135,6 +136,7 @@ def write_member_files(config: Config, size: int, tail: int, object_bytes: int =
         with (store_directory(config, other) / DATA_FILE).open("rb") as copy:
             # Without this flush, the members' first commits would wait until the copied database is written to disk.
             os.fsync(copy.fileno())
+        save_checksums_of_copy(store_directory(config, other) / DATA_FILE)
     return (
         facts.used_bytes,
         facts.rows,

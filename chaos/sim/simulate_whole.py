@@ -62,6 +62,9 @@ UNEQUAL_DRIVES = "unequal-drives"
 HARD_DRIVES = "hard-drives"
 """The name of the choice with which members and chunk daemons write as they do on hard drives."""
 
+LOST_WRITE = "lost-write"
+"""The name of the fault in which a drive loses writes of a member's database."""
+
 _DRIVE_CHOICES = GROWTH, REMOVAL, WRONG_REMOVAL, UNEQUAL_DRIVES
 _DRIVE_CHANGES = (GROWTH,), (REMOVAL,), (WRONG_REMOVAL,), (REMOVAL, WRONG_REMOVAL)
 
@@ -78,14 +81,21 @@ PROMOTIONS = FORCED_PROMOTION, PLANNED_PROMOTION = "forced-promotion", "planned-
 _NEED_FOUR_DRIVES = frozenset(
     {
         "damaged-page",
+        LOST_WRITE,
         *(name for table in (FAULTS, FEATURES) for name, layouts in table.items() if ONE_FOLDER not in layouts),
     }
 )
 
-_NEED_FIXED_DRIVES = frozenset({"older-copy", "forked-copy", "damaged-page", "coded", "compressed", "rewritten"})
+_NEED_FIXED_DRIVES = frozenset(
+    {"older-copy", "forked-copy", "damaged-page", LOST_WRITE, "coded", "compressed", "rewritten"}
+)
 
 CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
-CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {REST: (THREE_HOSTS,), HARD_DRIVES: LAYOUTS}
+CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {
+    REST: (THREE_HOSTS,),
+    HARD_DRIVES: LAYOUTS,
+    LOST_WRITE: LAYOUTS,
+}
 CHOICES |= dict.fromkeys(CALENDAR_DAYS, (ONE_FOLDER,))
 CHOICES |= dict.fromkeys(PROMOTIONS, LAYOUTS)
 
@@ -172,6 +182,10 @@ class SeedRequest(msgspec.Struct, frozen=True):
         promotion = next((one for one in PROMOTIONS if one in self.choices), "")
         if not self.choices and rng.random() < 0.25:
             promotion = FORCED_PROMOTION if disasters or REST in faults else rng.choice(PROMOTIONS)
+        if LOST_WRITE in self.choices or (
+            not self.choices and rng.random() < 0.15 and LOST_WRITE not in _excluded_by(drives)
+        ):
+            faults.append(LOST_WRITE)
         return SeedPlan(layout, faults, features, [] if promotion in self.choices else disasters, promotion)
 
     @property

@@ -84,7 +84,7 @@ class Notice(NamedTuple):
 
 class DirectReadOffer(msgspec.Struct, frozen=True, array_like=True):
     """A member's response to the RPC method DIRECT, which describes its database. It is followed by file descriptors
-    for the shared memory with the member's Raft state, and for LMDB's lock table.
+    for the shared memory with the member's Raft state, for LMDB's lock table, and for the page checksums.
 
     `file` is the device and the inode of the database file.
     """

@@ -68,9 +68,10 @@ from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransaction
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.lookups import access_changes_since, bucket_row
-from metaraft.rows.schema import APPLIED_KEY, SCHEMA
-from metaraft.rows.tree import Tree
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.page_checksums import PageChecksums
+from metaraft.rows.schema import SCHEMA
+from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_rows import VerifyingReader
 lazy from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
 
 NOTICE_AGE_HEARTBEATS_MAX = 3
@@ -215,7 +216,7 @@ class DirectReader:
         self,
         member: LocalMember,
         notice: Notice | None,
-        read: Callable[[GapVerifyingReader, *A], DirectReadResult],
+        read: Callable[[VerifyingReader, *A], DirectReadResult],
         *arguments: *A,
     ) -> DirectReadResult | None:
         """Call `read` with the rows of a local member's database. Return None if the read fails, is too slow or is
@@ -248,18 +249,17 @@ class DirectReader:
         memory_barrier()
         return None if self._connections.poll(0) else found
 
-    def _get_object(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
-        # Cache the bucket's row and the access changes between reads of one bucket, until the applied index or the
-        # checksum of all rows changes.
-        shared, shared_by = self._shared, (bytes(rows.get_unverified(APPLIED_KEY) or b""), query.bucket, known)
+    def _get_object(self, rows: VerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
+        # Cache the bucket's row and the access changes between reads of one bucket, until the next commit.
+        shared, shared_by = self._shared, (rows.snapshot, query.bucket, known)
         if shared[0] != shared_by:
-            shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
+            shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
+            rows.pages.confirm()
+            self._shared = shared
         _, stored_bucket, revision, changed = shared
         return get_object_in_bucket(rows, space, query, stored_bucket), revision, changed
 
-    def _run_frequent_query(
-        self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int
-    ) -> DirectReadResult:
+    def _run_frequent_query(self, rows: VerifyingReader, query: Query[Any], space: int, known: int) -> DirectReadResult:
         return FREQUENT_QUERY_FUNCTIONS[type(query)](rows, space, query, self._rows_max), *access_changes_since(
             rows, known
         )
@@ -351,10 +351,13 @@ class DirectReader:
             async with pool.open() as stream:
                 await stream.send_request(Method.DIRECT, b"", remaining_s=inf)
                 offer = _decode_offer(await stream.receive_response())
+                if (offer.schema, offer.level) != (SCHEMA, LEVEL):
+                    raise Refused("NotDirect", "the member runs a different version of Trilith")
                 async with AsyncExitStack() as held:
                     notice = held.enter_context(await _receive_raft_state_memory(stream))
                     held.callback(os.close, table := await stream.receive_file())
-                    opened = await trio.to_thread.run_sync(_open_member_database, offer, table)
+                    held.callback(os.close, checksums := await stream.receive_file())
+                    opened = await trio.to_thread.run_sync(_open_member_database, offer, table, checksums)
                     member = LocalMember(
                         channel, notice, ReadTransactionRunner(opened, PageFaultTracker()), trio.CancelScope()
                     )
@@ -380,14 +383,12 @@ def _memory_map_size(offer: DirectReadOffer) -> int:
     return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
 
 
-def _open_member_database(offer: DirectReadOffer, table: int) -> Tree:
+def _open_member_database(offer: DirectReadOffer, table: int, checksums: int) -> VerifiedTree:
     """Open a member's database for reading. Blocks; call it in a thread.
 
     Raises Refused (NotDirect) if this process cannot read it directly, Corrupt if it is damaged, and OSError or
     lmdb.Error if it cannot be opened.
     """
-    if (offer.schema, offer.level) != (SCHEMA, LEVEL):
-        raise Refused("NotDirect", "the member runs a different version of Trilith")
     if offer.pid == os.getpid():
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
     # Keep a spare transaction, so that its LMDB reader slot stays allocated. Acquiring a slot needs a lock, which a
@@ -411,6 +412,6 @@ def _open_member_database(offer: DirectReadOffer, table: int) -> Tree:
                 "NotDirect",
                 f"the path {offer.directory} leads to a different directory in this process than in the member",
             )
-        tree = Tree(database)
+        tree = VerifiedTree(database, PageChecksums.of_other_process(checksums))
         undo.pop_all()
     return tree

@@ -20,7 +20,7 @@ from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.cold_pages import MayBlock
 from metaraft.rows.schema import Reader
 from metaraft.rows.thread_reader import ThreadReader
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_rows import VerifyingReader
 
 _SCANS_WITHOUT_THREAD = 16
 """The maximum number of scans per page when the rows are not read in a thread, as on a member whose drive is full."""
@@ -29,7 +29,7 @@ _SCANS_WITHOUT_THREAD = 16
 def fill_listing_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
     """Call `scan` repeatedly and merge the results, until the page is full or the time is up. Raises MayBlock if called
     on a member's event loop."""
-    if type(rows) is GapVerifyingReader:
+    if type(rows) is VerifyingReader:
         raise MayBlock
     until = time.monotonic() + min(query.patience_ms / 1000, FILL_PAGE_S_MAX)
     listing, left, size = query.listing, min(query.listing.limit, LIST_LIMIT_MAX), 0

@@ -26,7 +26,7 @@ from metaraft.rows.schema import (
     prefix_range_end,
     space_key,
 )
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_rows import VerifyingReader
 
 SAMPLED_KEYS = 128
 """The number of keys to sample for dividing a lifecycle scan. It is eight per key range, because the database pages
@@ -76,7 +76,7 @@ def sample_evenly_spaced_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _
     """
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     start, stop = base + query.first.encode(), prefix_range_end(base + query.last_prefix.encode())
-    if isinstance(rows, GapVerifyingReader):
+    if isinstance(rows, VerifyingReader):
         found = rows.split_keys(start, stop, SAMPLED_KEYS)
     else:
         found = [row_key for row_key, _ in rows.scan(start, stop)]

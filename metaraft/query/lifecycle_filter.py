@@ -1,8 +1,6 @@
 """Omits from a listing of versions the keys that meet no condition of a `LifecycleFilter`. Only reads rows.
 
-Most keys have a single version that is too young to expire. For these rows only the date is decoded, and the
-surrounding database pages are not verified. At worst, a row that a damaged page hides expires late, and the scrub finds
-that page. The keys that pass are read again with all checks, so every row that leads to a deletion is verified.
+Most keys have a single version that is too young to expire. For these rows only the date is decoded.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,7 +12,6 @@ from metaraft.protocol.commands.lifecycle import is_colder_storage_class
 from metaraft.protocol.queries.lifecycle_filter import FilterCondition, LifecycleFilter
 from metaraft.query.list_objects import ENCODED_DELETE_MARKER, VersionHead, decode_version_head
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader, versions_range_end
-from metaraft.rows.verified_gaps import GapVerifyingReader
 
 _REVISION_BYTES = VERSION_TAIL_BYTES - 1
 _MARKER = bytes(ENCODED_DELETE_MARKER)
@@ -52,12 +49,7 @@ class LifecycleFilteredRows:
         rows, conditions, limit = self._rows, self._conditions, self._limit
         young_ms = max((one.before_ms for one in conditions if one.of == "current"), default=-inf)
         last = b""
-        skimmed = (
-            rows.scan_without_gap_checks(start, stop)
-            if isinstance(rows, GapVerifyingReader)
-            else rows.scan(start, stop)
-        )
-        for versions, values in _group_rows_by_object_key(skimmed, limit):
+        for versions, values in _group_rows_by_object_key(rows.scan(start, stop), limit):
             if self.skipped >= self._skipped_max:
                 self.ended_after = _object_key(last)
                 return

@@ -56,7 +56,6 @@ from metaraft.rows.schema import (
     versions_prefix,
     versions_range_end,
 )
-from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.rows.version_ids import candidate_revisions_of_version
 
 REFERENCES_MAX = 256
@@ -193,9 +192,6 @@ type _Row = tuple[bytes, bytes]
 def newest_version_row(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
     """Return the row of a key's newest version, which may be a delete marker, or None if the key has no version."""
     versions = versions_prefix(bucket.space, bucket.bucket_id, key)
-    # An unversioned key has one row, so a simpler lookup suffices; it makes a small GET about 10 % faster.
-    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):
-        return rows.find_single_row(versions, versions_range_end(versions))
     return rows.first(versions, versions_range_end(versions))
 
 

@@ -20,6 +20,7 @@ from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.server import crash_marker
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage import quarantine, stamp
+from metaraft.storage.checksum_file import checksum_file_path
 
 DRAFT_FOLDER, READY_FOLDER = "mending", "mended"
 
@@ -65,7 +66,9 @@ def finish_interrupted_install(folder: Path) -> None:
     # The lock file is deleted too, because a process that read the old database directly may still have it open.
     for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.MARKER_FILE):
         file.unlink(missing_ok=True)
+    checksum_file_path(stamp.database_file_path(folder)).unlink(missing_ok=True)
     _move_if_exists(stamp.database_file_path(ready), store)
+    _move_if_exists(checksum_file_path(stamp.database_file_path(ready)), store)
     if segment := next(ready.glob(f"journal/*{SUFFIX}"), None):
         for old in [*journal.glob(f"*{SUFFIX}")]:
             old.unlink()

@@ -185,7 +185,6 @@ def _build_database_in_process(config: Config, candidate: RebuildCandidate, fold
     else:
         copy_rows(candidate.database.file, folder, limits.map_bytes)
     with closing(Store.open(folder, cluster_id=cluster_id, limits=limits, initial_membership=members)) as store:
-        store.verify_rows()
         apply_entries_in_batches(store, candidate.route.entries())
         store.sync()
         return RebuiltDatabase(store.membership, store.state_time_ms)

@@ -21,8 +21,8 @@ from outcome import Outcome
 from cluster.limits import DRIVE_WAIT_S
 from cluster.linux import resource
 from metaraft.rows.thread_reader import ThreadReader
-from metaraft.rows.tree import Tree
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_rows import VerifyingReader
 
 SLOW_READ_S = 0.002
 """The duration above which a read with page faults counts as slow. Faster reads stay on the event loop, where their
@@ -120,7 +120,7 @@ class ReadTransactionRunner:
     Both ways raise Corrupt for a damaged database, lmdb.Error for other LMDB failures, and any error of the function.
     """
 
-    def __init__(self, tree: Tree, pages: PageFaultTracker) -> None:
+    def __init__(self, tree: VerifiedTree, pages: PageFaultTracker) -> None:
         self.tree = tree
         self.pages = pages
         self._free = trio.Semaphore(THREADS_MAX)
@@ -138,7 +138,7 @@ class ReadTransactionRunner:
         waited_s = time.monotonic() - min(self._running.copy().values(), default=inf)
         return waited_s if _STALLED_READ_S <= waited_s <= DRIVE_WAIT_S else 0.0
 
-    def read_nowait[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+    def read_nowait[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction on the event loop.
 
         Raises MayBlock if the database is not in the page cache, so that the read must run in a thread.
@@ -147,16 +147,17 @@ class ReadTransactionRunner:
         if pages.is_large or now < pages.faults_until or pages.may_stall:  # `is_cold` is inlined for speed
             raise MayBlock
         pages.read_began = now
-        txn, gaps = self.tree.begin()
+        txn, verifier = self.tree.begin()
         with txn:
-            rows = GapVerifyingReader(txn, gaps, now + SLOW_READ_S, pages.check_event_loop_faults)
+            rows = VerifyingReader(txn, verifier, now + SLOW_READ_S, pages.check_event_loop_faults)
             result = read(rows, *arguments)
+            verifier.confirm()
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
                 pages.check_event_loop_faults()
         return result
 
-    async def read_in_thread[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+    async def read_in_thread[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction in a thread. If the caller is cancelled, the thread still finishes the
         read."""
         try:
@@ -182,15 +183,16 @@ class ReadTransactionRunner:
         await done.wait()
         return outcomes.pop().unwrap()
 
-    def _read[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+    def _read[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         if self.pages.may_stall:
             self.tree.preload_roots()
         # Acquiring an LMDB reader slot needs a lock, which a paused process could hold forever. So slots are reused: a
         # finished transaction keeps its slot, and py-lmdb reuses the transaction that was dropped last.
         del self._finished_transactions[-1:]
-        txn, gaps = self.tree.begin()
+        txn, verifier = self.tree.begin(may_be_cold=True)
         with txn:
-            result = self.pages.call_and_record_faults(read, ThreadReader(txn, gaps), *arguments)
+            result = self.pages.call_and_record_faults(read, ThreadReader(txn, verifier), *arguments)
+            verifier.confirm()
         self._finished_transactions.append(txn)
         return result
 

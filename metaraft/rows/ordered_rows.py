@@ -50,17 +50,8 @@ class PrefetchingReader:
         Raises lmdb.Error if LMDB fails.
         """
         cursor = self._txn.cursor()
-        return self.iter_rows_with_prefetch(
-            islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, MAX_KEY
-        )
-
-    def iter_rows_with_prefetch(
-        self, rows: Iterable[tuple[bytes, bytes]], start: bytes, stop: bytes
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield `rows`, which come from the range [start, stop) in key order, and prefetch the leaf pages ahead of
-        them."""
-        requests, due = self._prefetch_leaf_groups(start, stop), b""
-        for row in rows:
+        requests, due = self._prefetch_leaf_groups(start), b""
+        for row in islice(cursor, part, None, parts) if cursor.set_range(start) else ():
             while row[0] >= due != MAX_KEY:
                 due = next(requests, MAX_KEY)
             yield row
@@ -93,16 +84,15 @@ class PrefetchingReader:
 
     def prefetch_leaves_from_key(self, start: bytes) -> None:
         """Prefetch the next leaf pages from the key `start` on, for a later transaction that will read them."""
-        list(islice(self._prefetch_leaf_groups(start, MAX_KEY), 2))
+        list(islice(self._prefetch_leaf_groups(start), 2))
 
-    def _prefetch_leaf_groups(self, start: bytes, stop: bytes) -> Iterator[bytes]:
+    def _prefetch_leaf_groups(self, start: bytes) -> Iterator[bytes]:
         """Prefetch one group of leaf pages per iteration, and yield the key at which the next group should be
         prefetched."""
         if (root := self._root) is None:
             return
         with suppress(Corrupt):
-            leaves = takewhile(lambda leaf: leaf[0] < stop, self._tree.leaves(root, start))
-            for group in batched(leaves, _PREFETCH_LEAVES, strict=False):
+            for group in batched(self._tree.leaves(root, start), _PREFETCH_LEAVES, strict=False):
                 self._prefetch_pages(number for _, number in group)
                 yield group[0][0]
                 self._prefetch_long_values(root, group)

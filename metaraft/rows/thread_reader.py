@@ -1,26 +1,17 @@
-"""Reads a database that is not in the page cache from a thread, without holding the GIL while it waits for a page.
-
-py-lmdb touches every 4,096th byte of a value without the GIL, and then copies the value with the GIL (`preload.h`). A
-long value begins after a page header, so py-lmdb can miss the value's last page. This module loads that page first.
-"""
+"""Reads a database that is not in the page cache from a thread, without holding the GIL while it waits for a page."""
 
 import time
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
-from hashlib import sha256
 from math import inf
-from typing import cast, override
-
-import lmdb
+from typing import override
 
 from metaraft.rows.ordered_rows import PrefetchingReader
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_rows import VerifyingReader
 
 LISTING_TIME_LIMIT_S = 0.5
 """The time after which a page of a listing is cut off, so that the client requests the rest. It is far below the
 timeout of one attempt."""
-
-_GIL_RELEASE_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
 
 _ROWS_BEFORE_READ_AHEAD = 8  # so that lookups and short ranges cost nothing
 
@@ -37,17 +28,9 @@ class _ListingTimeout(Exception):
     pass
 
 
-def _preload_and_copy_value(value: memoryview) -> bytes:
-    if len(value) > _GIL_RELEASE_BYTES:
-        sha256(value[-_GIL_RELEASE_BYTES:])
-    return bytes(value)
-
-
-class ThreadReader(GapVerifyingReader):
-    """A row reader for use in a thread. Like `GapVerifyingReader` it checks that no damaged page hides a row, but it
-    releases the GIL while it waits for pages."""
-
-    copy = staticmethod(_preload_and_copy_value)
+class ThreadReader(VerifyingReader):
+    """A row reader for use in a thread, which prefetches the pages ahead of a scan. Its `PageVerifier` must have
+    `may_be_cold`."""
 
     _read_aheads: defaultdict[bytes, _ReadAhead] | None = None  # during a listing, by the end of each key range
 
@@ -69,19 +52,9 @@ class ThreadReader(GapVerifyingReader):
         ahead.rows += 1
         if key >= ahead.due and ahead.rows > _ROWS_BEFORE_READ_AHEAD:
             if ahead.steps is None:
-                ahead.steps = PrefetchingReader(self._gaps.tree, self._txn, self._gaps.root).follow_listing(stop)
+                ahead.steps = PrefetchingReader(self.pages.tree, self._txn, self.pages.root).follow_listing(stop)
                 next(ahead.steps)
             ahead.due = ahead.steps.send(key)
-
-    @override
-    def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the rows in [start, stop) without verifying that no damaged page hides a row.
-
-        The leaf pages are prefetched, because waiting for each of them would take most of the time.
-        """
-        return PrefetchingReader(self._gaps.tree, self._txn).iter_rows_with_prefetch(
-            super().scan_without_gap_checks(start, stop), start, stop
-        )
 
     def read_listing_page[T](self, read: Callable[[int], T], rows_max: int) -> T:
         """Read one page of a listing by calling `read` with a row limit.
@@ -108,29 +81,3 @@ class ThreadReader(GapVerifyingReader):
         # This second call of `read` is fast, because the first call, which timed out, has loaded these rows into the
         # page cache.
         return read(min(lookups, rows_max))
-
-
-def as_bytes_transaction(txn: lmdb.Transaction[memoryview]) -> lmdb.Transaction[bytes]:
-    """Wrap a transaction that returns memory views so that it returns bytes. The wrapper supports only the methods that
-    a scan needs."""
-    return cast("lmdb.Transaction[bytes]", _BytesTransaction(txn))
-
-
-class _BytesTransaction:
-    def __init__(self, txn: lmdb.Transaction[memoryview]) -> None:
-        self._txn = txn
-
-    def get(self, key: bytes) -> bytes | None:
-        return None if (value := self._txn.get(key)) is None else _preload_and_copy_value(value)
-
-    def cursor(self) -> _BytesCursor:
-        return _BytesCursor(self._txn.cursor())
-
-
-class _BytesCursor:
-    def __init__(self, cursor: lmdb.Cursor[memoryview]) -> None:
-        self._cursor = cursor
-        self.set_range = cursor.set_range
-
-    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return ((bytes(key), _preload_and_copy_value(value)) for key, value in self._cursor)

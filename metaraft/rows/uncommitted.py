@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import NamedTuple, override
 
 from metaraft.rows.thread_reader import ThreadReader
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_rows import VerifyingReader
 
 type _Row = tuple[bytes, bytes]
 
@@ -31,7 +31,7 @@ class UncommittedRows(NamedTuple):
         new_keys = [key for key in changes if key not in self.values]
         return UncommittedRows(executed, {**self.values, **changes}, sorted([*self.keys, *new_keys]))
 
-    def on_top_of(self, committed: GapVerifyingReader) -> GapVerifyingReader:
+    def on_top_of(self, committed: VerifyingReader) -> VerifyingReader:
         """Return a reader that prefers these rows to those of `committed`, which must be older."""
         return (_MergingThreadReader if isinstance(committed, ThreadReader) else _MergingReader)(committed, self)
 
@@ -41,8 +41,8 @@ class UncommittedRows(NamedTuple):
         return ((key, value) for key in takewhile(stop.__gt__, keys) if (value := self.values[key]) is not None)
 
 
-class _MergingReader(GapVerifyingReader):
-    def __init__(self, committed: GapVerifyingReader, changed: UncommittedRows) -> None:
+class _MergingReader(VerifyingReader):
+    def __init__(self, committed: VerifyingReader, changed: UncommittedRows) -> None:
         vars(self).update(vars(committed))
         self._changed = changed
 
@@ -60,18 +60,9 @@ class _MergingReader(GapVerifyingReader):
             start = row[0] + b"\0"
         return written
 
-    find_single_row = first
-
     @override
     def scan(self, start: bytes, stop: bytes) -> Iterator[_Row]:
-        return self._merge(super().scan(start, stop), start, stop)
-
-    @override
-    def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[_Row]:
-        return self._merge(super().scan_without_gap_checks(start, stop), start, stop)
-
-    def _merge(self, committed: Iterator[_Row], start: bytes, stop: bytes) -> Iterator[_Row]:
-        unchanged = (row for row in committed if row[0] not in self._changed.values)
+        unchanged = (row for row in super().scan(start, stop) if row[0] not in self._changed.values)
         yield from heapq.merge(self._changed.scan(start, stop), unchanged)
 
 

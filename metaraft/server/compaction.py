@@ -29,6 +29,7 @@ from metaraft.snapshot.snapshot_file import require_free_space, verify_snapshot_
 from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, translate_disk_errors
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
+from metaraft.storage.page_tracker import save_checksums_of_copy
 from metaraft.storage.stamp import database_file_path, read_inode_id, read_stamp, write_stamp
 
 WORK_FOLDER_NAME = "compact"
@@ -100,6 +101,7 @@ class Compaction:
             with self._copier.begin_copy("a compaction") as progress:
                 await in_thread(self._create_empty_copy_file)
                 snapshot = await progress.write_to_file(file := self._work_folder / DATA_FILE, hashes=False)
+                await in_thread(save_checksums_of_copy, file)
                 await verify_snapshot_in_thread(file, snapshot, progress.begin_progress_step("check", snapshot.size))
                 self._copy = copy = await in_thread(self._open_compacted_copy)
                 await self._apply_log_until_nearly_current(copy)

@@ -177,8 +177,8 @@ class DirectReads:
         async with self._offering:
             self._readers.append(stream)
         try:
-            table = self._store.lock_table
-            if self._notice is None or table is None or self._has_server or not stream.passes_files:
+            table, checksums = self._store.lock_table, self._store.page_checksums
+            if not self._notice or table is None or checksums is None or self._has_server or not stream.passes_files:
                 raise Refused("NotDirect", "direct reads need shared memory, a local file system and a Unix socket")
             found = (self._directory / DATA_FILE).stat()
             offer = DirectReadOffer(
@@ -187,6 +187,7 @@ class DirectReads:
             await stream.send_response(encode(offer))
             await stream.send_file(self._notice.file)
             await stream.send_file(table)
+            await stream.send_file(checksums)
             await stream.wait_closed()
         finally:
             self._readers.remove(stream)

@@ -40,7 +40,6 @@ from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberS
 from metaraft.protocol.standbys import StandbyContacts
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.rows.lmdb import DATA_FILE, open_file_read_only, translate_lmdb_errors
-from metaraft.rows.tree import Tree
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.proposals import not_leader_error
 from metaraft.server.reads import ReadQueue, check_query_size
@@ -51,6 +50,7 @@ from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.applier import SLICE_BYTES_MAX, translate_disk_errors
 from metaraft.storage.inspect import check_database_cluster_id
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
+from metaraft.storage.page_tracker import PageTracker
 from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.quarantine import raise_if_quarantined
 from trilith import __version__
@@ -127,7 +127,8 @@ class ReadOnlyMember:
             opened.callback(journal.close)
             with translate_lmdb_errors(store):
                 env = opened.enter_context(closing(open_file_read_only(store / DATA_FILE, readahead=False)))
-                self._rows = InMemoryPreview(Tree(env), store, config.limits, initial_membership(config))
+                tree = PageTracker(env, store / DATA_FILE, saves=False).tree
+                self._rows = InMemoryPreview(tree, store, config.limits, initial_membership(config))
                 check_database_cluster_id(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
             self._journal_matches_database = journal.first_index - 1 <= applied <= journal.last_index

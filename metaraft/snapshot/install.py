@@ -23,6 +23,7 @@ from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
+from metaraft.storage.checksum_file import checksum_file_path
 
 MARKER_FILE = "install"
 NEXT_FILE = "next.mdb"
@@ -116,6 +117,8 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
         if LOCK_FILE in names:
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(fetched_snapshot_path(member), member / "store" / DATA_FILE)
+        if (checksums := checksum_file_path(fetched_snapshot_path(member))).name in names:
+            disk.rename(checksums, checksum_file_path(member / "store" / DATA_FILE))
         disk.sync_directory(member / "store")
     _remove_install_marker(member, disk)
     journal.compact(snapshot.index)
@@ -150,8 +153,10 @@ def _remove_install_marker(member: Path, disk: Disk) -> None:
 
 
 def _remove_snapshot_without_install_marker(member: Path, disk: Disk) -> None:
-    if NEXT_FILE in _list_names(disk, member / "store"):
-        disk.unlink(fetched_snapshot_path(member))
+    snapshot, names = fetched_snapshot_path(member), _list_names(disk, member / "store")
+    for file in snapshot, checksum_file_path(snapshot):
+        if file.name in names:
+            disk.unlink(file)
 
 
 def _list_names(disk: Disk, folder: Path) -> set[str]:

@@ -7,7 +7,8 @@
   transactions, but never corrupts it. The journal keeps their entries until `sync` reports them durable.
 * The database uses engine 1 of py-lmdb (`lib_version=1`), which allows keys of up to 1,978 bytes. The map has a fixed
   size, which uses only address space.
-* Readers never wait for the writer. A query is one read transaction, without an await in it.
+* Each page that a query or an entry uses is verified against a table of checksums (`metaraft.storage.page_tracker`).
+* Readers never wait for the writer's drive. A query is one read transaction, without an await in it.
 * Queries also see the entries of an open transaction once `publish` has been called. They keep seeing them even if that
   transaction fails, until a later one commits them.
 * On a full disk, `execute` or `commit` raises OSError (`cluster.disk.DISK_FULL_ERRNOS`) and nothing is changed, because
@@ -23,6 +24,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
@@ -55,9 +57,10 @@ from metaraft.rows.lmdb import (
 )
 from metaraft.rows.lock_table import create_lock_table, folder_with_lock_table
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
-from metaraft.rows.tree import GapVerifier, Tree
+from metaraft.rows.tree import Tree
 from metaraft.rows.uncommitted import UncommittedRows
-from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
+from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_rows import VerifyingReader, VerifyingRows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -65,6 +68,7 @@ from metaraft.storage.applier import DecodedEntry
 from metaraft.storage.divergence import HASH_POINT_INTERVAL_MS, HASH_POINTS_PER_REPORT
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.inspect import AppliedRow, ScrubResult, check_database_cluster_id, set_hash_to_bytes
+from metaraft.storage.page_tracker import PageTracker
 from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.quarantine import raise_if_quarantined
 from metaraft.storage.read_ahead import ReadAhead
@@ -74,13 +78,6 @@ from metaraft.storage.spool import ChangedKeySpool, ChangedKeySpools
 _CANNOT_PREALLOCATE = 1 << 62
 # Parses a line of mdb_reader_list: pid, thread, transaction.
 _READER_LIST_LINE = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)
-
-VERIFICATION_VALID_S = 0.05
-"""How long write transactions may rely on an earlier integrity check of the database pages that they touch.
-
-Each commit rewrites the same few pages, and would otherwise verify them again. This time covers tens of commits, and is
-too short for a page to be evicted from memory.
-"""
 
 ORIGIN_INDEX = 2
 """The applied index of a database that was created from a snapshot (a `DatabaseOrigin`).
@@ -124,7 +121,7 @@ class _OpenTransaction(msgspec.Struct):
     """An open write transaction, with its rows and the index and term of the last entry executed in it."""
 
     txn: lmdb.Transaction[memoryview]
-    rows: LmdbRows
+    rows: VerifyingRows
     applied: int
     term: int
     points: list[SetHashAtIndex]
@@ -162,16 +159,20 @@ class Store:
     (`metaraft.rows.lock_table`)."""
 
     def __init__(
-        self, directory: Path, env: lmdb.Environment, lock: int, limits: Limits, initial_membership: Membership
+        self,
+        directory: Path,
+        env: lmdb.Environment,
+        lock: int,
+        cluster_id: str,
+        limits: Limits,
+        initial_membership: Membership,
     ) -> None:
         self._directory = directory
         self._initial_membership = initial_membership
         self._env = env
         with translate_lmdb_errors(directory):
-            self._tree = tree = Tree(env)
-        # Verifies pages for write transactions, and remembers recently verified key ranges.
-        self._gaps: GapVerifier | None = None
-        self._gaps_until = 0.0
+            self._tracker = PageTracker(env, directory / DATA_FILE)
+        self._tree = tree = self._tracker.tree
         self._lock = lock
         self._thread = DriveThread()
         self._limits = limits
@@ -194,6 +195,11 @@ class Store:
         # Space that an earlier process has preallocated is still available, except for holes in the file.
         self._preallocated_end = min(found.st_size, found.st_blocks * 512)
         self._applied_at = time.monotonic()
+        with self.reader() as rows:
+            self._cluster_id = check_database_cluster_id(rows, directory, cluster_id).cluster_id
+            self.landmarks = inspect.read_entry_fingerprints(rows, cluster_id)
+            """Fingerprints of some applied log entries, used to recognize a forked cluster
+            (`metaraft.raft.history`)."""
         applied = self._load_state_machine()
         self.applied = applied.index
         """Index of the last entry whose transaction is committed."""
@@ -203,11 +209,6 @@ class Store:
         it."""
         self.verified_ms = applied.verified_ms
         """The wall-clock time at which the last scrub finished, or 0. Each commit stores it."""
-        with self.reader() as rows:
-            self._cluster_id = inspect.read_database_identity(rows, directory).cluster_id
-            self.landmarks = inspect.read_entry_fingerprints(rows, self._cluster_id)
-            """Fingerprints of some applied log entries, used to recognize a forked cluster
-            (`metaraft.raft.history`)."""
         self.hash_points: tuple[SetHashAtIndex, ...] = ()
         """The most recent (index, checksum of all rows) pairs, which are compared with those of the other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
@@ -216,11 +217,13 @@ class Store:
 
     def _load_state_machine(self) -> AppliedRow:
         """Create the state machine from the last committed rows."""
-        with translate_lmdb_errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
-            rows = GapVerifyingRows(txn, 0, GapVerifier(self._tree, self._tree.read_root(txn.id() - 1)))
-            applied = inspect.read_applied_index_row(rows)
-            self._rows = _CurrentRows(rows)
-            self._machine = Machine(self._rows)
+        with translate_lmdb_errors(self._directory):
+            txn, rows = self._tracker.begin(0)
+            with txn:
+                applied = inspect.read_applied_index_row(rows)
+                self._rows = _CurrentRows(rows)
+                self._machine = Machine(self._rows)
+                self._tracker.confirm(rows)
         self._second = self._machine.state_time_ms // HASH_POINT_INTERVAL_MS
         self._failed = False
         return applied
@@ -313,9 +316,7 @@ class Store:
                 env = open_environment(directory, map_bytes, create=False, readahead=False, through=linked)
             opened.callback(env.close)
             _restore_file_length(directory, env)
-            with translate_lmdb_errors(directory), env.begin() as txn:
-                check_database_cluster_id(LmdbReader(txn), directory, cluster_id)
-            store = cls(directory, env, lock, limits or Limits(), initial_membership)
+            store = cls(directory, env, lock, cluster_id, limits or Limits(), initial_membership)
             store.lock_table = table
             opened.pop_all()
             return store
@@ -340,7 +341,9 @@ class Store:
             Unavailable("CopyStopped", "the database was compacted while it was being copied")
         )
         self._env, other._env = other._env, self._env
-        self._tree, other._tree, self._gaps = other._tree, self._tree, None
+        self._tree, other._tree = other._tree, self._tree
+        self._tracker, other._tracker = other._tracker, self._tracker
+        self._tracker.file.move_over(other._tracker.file)
         self.readers.tree = self._tree
         self.readers.join()
         self.lock_table, other.lock_table = other.lock_table, self.lock_table
@@ -353,13 +356,18 @@ class Store:
         self._refresh_cached_state()
 
     @property
+    def page_checksums(self) -> int | None:
+        """The file descriptor of the table of page checksums, which other processes need to read the database."""
+        return self._tree.checksums.file
+
+    @property
     def has_open_readers(self) -> bool:
         """Whether any long-running read transaction is open: one from `reader`, `open_in_memory_preview` or
         `open_tree_for_copying`."""
         return bool(self._open_readers)
 
     @contextlib.contextmanager
-    def _track_open_reader(self) -> Iterator[Tree]:
+    def _track_open_reader(self) -> Iterator[VerifiedTree]:
         self._open_readers.append(None)
         try:
             with translate_lmdb_errors(self._directory):
@@ -390,6 +398,7 @@ class Store:
                 begun = self._begin_transaction()
         try:
             results = [self._execute_entry(begun, entry) for entry in entries]
+            self._tracker.confirm(begun.rows)
         except BaseException:
             with self._disable_writes_on_error():
                 self._abort_transaction(begun.txn)
@@ -427,6 +436,7 @@ class Store:
         try:
             self._machine.flush()
             changes = {key: begun.rows.get(key) for key, _ in begun.rows.changes[begun.published :]}
+            self._tracker.confirm(begun.rows)
         except BaseException:
             with self._disable_writes_on_error():
                 self._abort_transaction(begun.txn)
@@ -468,12 +478,7 @@ class Store:
         self._applied_at = time.monotonic()
         if self.pages.may_stall:
             self._tree.preload_roots()
-        root = self._tree.read_root(self._env.info()["last_txnid"])
-        if self._gaps is None or self._applied_at > self._gaps_until:
-            self._gaps, self._gaps_until = GapVerifier(self._tree, root), self._applied_at + VERIFICATION_VALID_S
-        self._gaps.switch_to_root(root)
-        txn = self._env.begin(write=True, buffers=True)
-        rows = GapVerifyingRows(txn, self._set_hash, self._gaps)
+        txn, rows = self._tracker.begin(self._set_hash)
         self._rows.bind(rows)
         return _OpenTransaction(txn, rows, self.applied, self._term, [], self.landmarks)
 
@@ -494,11 +499,14 @@ class Store:
                     _write_applied_index_row(done.rows, done.applied, done.term, *bookkeeping)
                 if done.landmarks is not self.landmarks:
                     done.rows.put_local(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
+                self._tracker.confirm(done.rows, commits=True)
             except BaseException:
                 done.txn.abort()
                 raise
             self.spools.record_transaction(done.txn.id(), done.rows.changes)
-            self.scrub.commit_and_track_changes(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
+            commit = partial(self._tracker.commit, done.txn)
+            self.scrub.commit_and_track_changes(commit, done.rows.changes, done.applied, done.rows.set_hash)
+        self._tracker.save()
         self._set_hash, self._term, self.landmarks = done.rows.set_hash, done.term, done.landmarks
         self.hash_points = (*self.hash_points, *done.points)[-HASH_POINTS_PER_REPORT:]
         self._refresh_cached_state()
@@ -574,9 +582,10 @@ class Store:
         """Open a read transaction for the duration of the context, and yield a reader of the committed rows. Keep it
         short."""
         with self._track_open_reader() as tree:
-            txn, gaps = tree.begin()
+            txn, verifier = tree.begin(may_be_cold=True)
             with txn:
-                yield GapVerifyingReader(txn, gaps)
+                yield VerifyingReader(txn, verifier)
+                verifier.confirm()
 
     def release_dead_readers(self) -> bool:
         """Free the LMDB reader slots of processes that have died, and return whether any of them was in a
@@ -663,10 +672,10 @@ class Store:
 
 def _including[*A, T](
     uncommitted: UncommittedRows, read: Callable[[Reader, *A], T]
-) -> Callable[[GapVerifyingReader, *A], T]:
+) -> Callable[[VerifyingReader, *A], T]:
     """Wrap `read`, so that it also sees the uncommitted rows, unless a commit has overtaken them."""
 
-    def read_with_uncommitted(rows: GapVerifyingReader, *arguments: *A) -> T:
+    def read_with_uncommitted(rows: VerifyingReader, *arguments: *A) -> T:
         is_older = inspect.read_applied_index_row(rows).index < uncommitted.executed
         return read(uncommitted.on_top_of(rows) if is_older else rows, *arguments)
 

@@ -18,7 +18,6 @@ from itertools import islice
 from operator import length_hint
 from typing import Any
 
-import lmdb
 import msgspec
 import trio
 
@@ -71,8 +70,6 @@ If this many evenly spread keys are cached, prefetching is skipped: reading the 
 demand costs less than looking up all keys in advance.
 """
 
-type _Cursor = lmdb.Cursor[memoryview]
-
 type _PrefetchJob = bytes | Envelope
 """A unit of prefetching: a key to look up, or a command to execute as a dry run."""
 
@@ -124,7 +121,7 @@ def prefetch_batches(readers: ReadTransactionRunner, batches: Iterable[DecodedBa
     """
     waiting: Iterator[_PrefetchJob] = iter(())
 
-    def probe_sample(rows: Reader, cursor: _Cursor) -> None:
+    def probe_sample(rows: Reader) -> None:
         nonlocal waiting
         # with fewer than two keys or commands, prefetching saves no time
         if len(jobs := _list_prefetch_jobs(rows, batches)) < 2:
@@ -132,7 +129,7 @@ def prefetch_batches(readers: ReadTransactionRunner, batches: Iterable[DecodedBa
         stride = len(jobs) // SAMPLE_KEYS | 1  # an odd stride samples both version keys and chunk keys, which alternate
         probes, faults = jobs[::stride], cold_pages.count_major_faults()
         for done, job in enumerate(probes, 1):
-            _run_prefetch_jobs(rows, cursor, (job,))
+            _run_prefetch_jobs(rows, (job,))
             if cold_pages.count_major_faults() > faults:
                 del jobs[: done * stride : stride]
                 waiting = iter(jobs)
@@ -149,20 +146,19 @@ def prefetch_batches(readers: ReadTransactionRunner, batches: Iterable[DecodedBa
         running.acquire()
 
 
-def _read_ignoring_errors(readers: ReadTransactionRunner, read: Callable[[Reader, _Cursor], None]) -> None:
+def _read_ignoring_errors(readers: ReadTransactionRunner, read: Callable[[Reader], None]) -> None:
     with suppress(Exception):
-        txn, gaps = readers.tree.begin()
+        txn, verifier = readers.tree.begin(may_be_cold=True)
         with txn:
-            readers.pages.call_and_record_faults(read, ThreadReader(txn, gaps), txn.cursor())
+            readers.pages.call_and_record_faults(read, ThreadReader(txn, verifier))
 
 
-def _run_prefetch_jobs(rows: Reader, cursor: _Cursor, jobs: Iterable[_PrefetchJob]) -> None:
+def _run_prefetch_jobs(rows: Reader, jobs: Iterable[_PrefetchJob]) -> None:
     for job in jobs:
         if isinstance(job, Envelope):
             _dry_run_command(rows, job)
-        elif cursor.set_range(job):
-            # Also loads the previous row, because the state machine verifies the rows before and after a key.
-            cursor.prev()
+        else:
+            rows.first(job, job)
 
 
 def _dry_run_command(rows: Reader, envelope: Envelope) -> None:

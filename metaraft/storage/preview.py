@@ -28,8 +28,8 @@ from metaraft.rows.lmdb import (
 )
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import APPLIED_KEY, Reader
-from metaraft.rows.tree import Tree
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.state.machine import Machine, read_membership
 from metaraft.storage.inspect import (
     AppliedRow,
@@ -46,7 +46,7 @@ class InMemoryPreview:
     The methods raise Corrupt if the database is damaged, and OSError if the drive fails.
     """
 
-    def __init__(self, tree: Tree, directory: Path, limits: Limits, initial_membership: Membership) -> None:
+    def __init__(self, tree: VerifiedTree, directory: Path, limits: Limits, initial_membership: Membership) -> None:
         self.on_close: Callable[[], None] = lambda: None
         self._env = tree.env
         self._map_bytes = limits.map_bytes
@@ -54,11 +54,12 @@ class InMemoryPreview:
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
         with translate_lmdb_errors(directory):
-            self._txn, gaps = tree.begin()
-            self.rows = _OverlayRows(GapVerifyingReader(self._txn, gaps))
+            self._txn, self._pages = tree.begin()
+            self.rows = _OverlayRows(VerifyingReader(self._txn, self._pages))
             stored = read_applied_index_row(self.rows)
             self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)
+            self._confirm_pages()
 
     def close(self) -> None:
         self._txn.abort()
@@ -76,6 +77,7 @@ class InMemoryPreview:
                     self.machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
                 self.applied, self._term = entry.index, entry.term
             self.machine.flush()
+            self._confirm_pages()
 
     @property
     def membership(self) -> Membership:
@@ -117,7 +119,13 @@ class InMemoryPreview:
     def run_query(self, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` on this view. Raises Refused (BadQuery) if the query is invalid."""
         with translate_lmdb_errors(self._directory):
-            return dispatch.run_query(self.rows, query, self._scan_rows_max)
+            answer = dispatch.run_query(self.rows, query, self._scan_rows_max)
+            self._confirm_pages()
+            return answer
+
+    def _confirm_pages(self) -> None:
+        self._pages.confirm()
+        self._pages.forget_leaves()
 
 
 def _write_compact_copy(env: lmdb.Environment, file: Path) -> None:

@@ -13,9 +13,8 @@ The set hash is the sum of the hashes of all rows.
   separate file. A bookmark is valid only for the same database file, at the same index and set hash. After a continued
   scrub, the next scrub starts immediately, because the event that stopped the process may have damaged the rows below
   the bookmark.
-* Any finding stops the member: a row that does not match its checksum, a row that is not found by its key, a damaged
-  page, or a sum that differs from the stored set hash. Only the last of these reveals a page that has reverted to an
-  earlier content.
+* Any finding stops the member: a row or a page that does not match its checksum, a row that is not found by its key, or
+  a sum that differs from the stored set hash.
 """
 
 import threading
@@ -24,7 +23,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import lmdb
 import msgspec
 import trio
 
@@ -33,11 +31,12 @@ from cluster.errors import UNDECODABLE, Corrupt
 from cluster.idle import wait_until_drives_in_use
 from metaraft.rows import cold_pages
 from metaraft.rows.checksums import SET_HASH_MODULUS, append_checksum, row_hash, verify_and_strip_checksum
-from metaraft.rows.lmdb import DATA_FILE, iter_verified_rows, translate_lmdb_errors
+from metaraft.rows.lmdb import DATA_FILE, translate_lmdb_errors
 from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import Kind
-from metaraft.rows.thread_reader import as_bytes_transaction
-from metaraft.rows.tree import MAX_KEY, Tree
+from metaraft.rows.tree import MAX_KEY
+from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.inspect import AppliedRow, ScrubBookmark, set_hash_mismatch_error, set_hash_to_bytes
 from metaraft.storage.read_ahead import ReadAhead
@@ -114,7 +113,7 @@ class Scrub:
     """Scrubs one database repeatedly. The writer calls `commit_and_track_changes`, and one other thread calls
     `scrub_next_rows`."""
 
-    def __init__(self, tree: Tree, read_ahead: ReadAhead, path: Path, applied: AppliedRow) -> None:
+    def __init__(self, tree: VerifiedTree, read_ahead: ReadAhead, path: Path, applied: AppliedRow) -> None:
         self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
@@ -182,7 +181,7 @@ class Scrub:
             self._index, self._set_hash = index, set_hash
             self._tally.record_row_changes(changes)
 
-    def switch_database(self, tree: Tree, read_ahead: ReadAhead) -> None:
+    def switch_database(self, tree: VerifiedTree, read_ahead: ReadAhead) -> None:
         """Continue the scrub in another database file that has the same rows. Blocks until the scrub has finished its
         current range of rows."""
         with self._reading:
@@ -201,14 +200,13 @@ class Scrub:
                 if not self._tally.position:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
                 self._tree.preload_roots()
-                txn, gaps = self._tree.begin()
+                txn, verifier = self._tree.begin(may_be_cold=True)
                 self._tally.begin_row_range()
             with txn, self._read_ahead:
                 faults = cold_pages.count_major_faults()
                 position, rows, total = _verify_rows_until(
-                    as_bytes_transaction(txn), self._tally.position, time.perf_counter() + seconds
+                    VerifyingReader(txn, verifier), self._tally.position, time.perf_counter() + seconds
                 )
-                gaps.verify(self._tally.position, position or MAX_KEY)
                 # The pages just read were not cached, so prefetch the next pages during the scrub's pause.
                 if position is not None and cold_pages.count_major_faults() > faults:
                     PrefetchingReader(self._tree, txn).prefetch_leaves_from_key(position)
@@ -288,13 +286,16 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _verify_rows_until(txn: lmdb.Transaction[bytes], position: bytes, until: float) -> tuple[bytes | None, int, int]:
+def _verify_rows_until(reader: VerifyingReader, position: bytes, until: float) -> tuple[bytes | None, int, int]:
     """Verify rows from the key `position` on, until the time `until`.
 
     Return the next key (None at the end of the database), the number of rows, and the sum of their hashes.
     """
     rows = total = 0
-    for key, stored, _ in iter_verified_rows(txn, position):
+    for key, value in reader.scan(position, MAX_KEY):
+        # The lookup detects a page that was damaged in memory, before its checksum was computed.
+        if (stored := reader.get_stored(key)) is None or stored[:-4] != value:
+            raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")
         if key[0] != Kind.LOCAL:
             total += row_hash(key, stored)
         rows += 1

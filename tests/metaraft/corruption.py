@@ -9,8 +9,9 @@ import msgspec
 
 from cluster.limits import MIB
 from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
-from metaraft.rows.lmdb import LMDB_MAJOR, LmdbRows
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbRows
 from metaraft.rows.schema import APPLIED_KEY, STATE_KEY, State
+from metaraft.storage.page_tracker import save_checksums_of_copy
 
 
 def alter_row(store: Path, key: bytes, change: Callable[[bytes], bytes]) -> None:
@@ -42,10 +43,12 @@ def miscount_users(store: Path) -> None:
 
 @contextmanager
 def writing(store: Path) -> Iterator[lmdb.Transaction[bytes]]:
-    """A write transaction of LMDB itself on a closed database."""
+    """A write transaction of LMDB itself on a closed database. The pages get matching checksums, as after a fault
+    in the member's memory."""
     opened = lmdb.open(str(store), map_size=64 * MIB, lib_version=LMDB_MAJOR, create=False)
     with opened as env, env.begin(write=True) as txn:
         yield txn
+    save_checksums_of_copy(store / DATA_FILE)
 
 
 def _get(txn: lmdb.Transaction[bytes], key: bytes) -> bytes:

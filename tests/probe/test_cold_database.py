@@ -29,6 +29,7 @@ from metaraft.server import membership_sync
 from metaraft.storage import database
 from metaraft.storage.inspect import read_applied_index_row, set_hash_to_bytes
 from metaraft.storage.member_folder import store_directory
+from metaraft.storage.page_tracker import save_checksums_of_copy
 from tests.polling import TIMEOUT_S
 
 CGROUPS = Path("/sys/fs/cgroup")
@@ -67,6 +68,8 @@ def fill(config, size):
                 )
     for other in others:
         shutil.copyfile(first, other)
+    for file in first, *others:
+        save_checksums_of_copy(file)
     return count
 
 

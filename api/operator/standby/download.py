@@ -23,6 +23,7 @@ from metaraft.snapshot.snapshot_file import (
     require_free_space,
     verify_snapshot_in_thread,
 )
+from metaraft.storage.page_tracker import save_checksums_of_copy
 
 _RETRY_S = 0.5
 
@@ -52,6 +53,7 @@ async def download_database(link: PrimaryLink, folder: Path, index_min: int, on_
     if sink.blake3 != snapshot.blake3:
         raise Unavailable("CopyFailed", "the primary's metadata has arrived with wrong bytes")
     try:
+        await in_thread(save_checksums_of_copy, folder / DATA_FILE)
         await verify_snapshot_in_thread(folder / DATA_FILE, snapshot, int)
     except Corrupt as error:
         raise Unavailable("CopyFailed", error.message) from error

@@ -35,6 +35,7 @@ from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.lookups import decode_chunk, read_cluster_state, schemes_with_chunk_rows
 from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key
+from metaraft.storage.checksum_file import checksum_file_path
 from metaraft.storage.database import Store
 
 PAGE_CHUNKS = 1000
@@ -107,6 +108,8 @@ class ReplicaFiles:
         with self.locked():
             if self.current.exists():
                 (self.next / DATA_FILE).replace(self.current / DATA_FILE)
+                with suppress(FileNotFoundError):
+                    checksum_file_path(self.next / DATA_FILE).replace(checksum_file_path(self.current / DATA_FILE))
                 sync_directory(self.current)
             else:
                 self.next.rename(self.current)

@@ -4,6 +4,8 @@ accounts for its writes.
 * A commit syncs its pages, and then writes one of the two header pages. That write is durable only after the next sync,
   so a power cut may undo the last commit.
 * A real process may open a database only once, so simulated processes share a handle.
+* LMDB aborts the process if a scan meets a page of the wrong kind. The product treats that as damage, so a transaction
+  that does not verify its pages raises an error instead.
 * Only the thread that began a write transaction may abort it, even after its process was killed.
 """
 
@@ -23,6 +25,8 @@ import lmdb
 from chaos.crash.file_model import PAGE_BYTES
 from chaos.sim.machine.files import resolve_path
 from chaos.sim.machine.scheduler import WORLD, replace_attributes
+from metaraft.recovery.salvage.pages import PageParser
+from metaraft.rows.tree import BRANCH, LEAF
 
 _real_lmdb_open = lmdb.open
 
@@ -75,6 +79,9 @@ class Environment:
     __exit__ = close
 
     def begin(self, *, write: bool = False, **options: Any) -> Any:
+        is_verified = options.get("buffers", False)
+        if not is_verified and self.inode and self.inode.has_lost_write and not _has_right_kinds(self.inode.fd):
+            raise lmdb.CorruptedError("a page of the wrong kind")
         real = self.__getattr__("begin")(write=write, **options)
         return _WriteTransaction(self, real) if write else real
 
@@ -135,6 +142,11 @@ class _WriteTransaction:
             self._real.commit()
             return
         headers = {start: os.pread(inode.fd, PAGE_BYTES, start) for start in (0, mmap.PAGESIZE)}
+        content = (
+            posix.pread(inode.fd, (self._database.info()["last_pgno"] + 1) * mmap.PAGESIZE, 0)
+            if inode.on_commit
+            else b""
+        )
         self._real.commit()
         for start, before in headers.items():
             if os.pread(inode.fd, PAGE_BYTES, start) != before:
@@ -145,6 +157,21 @@ class _WriteTransaction:
                 if not self._database.syncs_header:
                     inode.dirty[start // PAGE_BYTES] = before
                 inode.touch()
+                if inode.on_commit:
+                    inode.on_commit(content)
+
+
+def _has_right_kinds(fd: int) -> bool:
+    """Return whether the newest tree has branches and leaves at the right levels."""
+    pages = PageParser(lambda at, size: posix.pread(fd, size, at).ljust(size, b"\0"))
+    header = max(pages.meta_pages(), key=lambda one: one.transaction)
+    numbers = [header.root]
+    for kind in [BRANCH] * (header.depth - 1) + [LEAF]:
+        level = [pages.parse_page(number) for number in numbers]
+        if any(page.kind != kind for page in level):
+            return False
+        numbers = [node.size for page in level for node in page.nodes]
+    return True
 
 
 @contextmanager

@@ -38,7 +38,7 @@ class Inode:
     """A file or a directory on a simulated drive, with the simulator's own descriptor for it.
 
     `dirty` has the last durable content of each changed page. `failed` has the same for each page whose sync has
-    failed.
+    failed. After each commit to a database, `on_commit` gets the file's earlier content.
     """
 
     drive: Drive
@@ -47,6 +47,8 @@ class Inode:
     dirty: dict[int, bytes] = field(default_factory=dict)
     failed: dict[int, bytes] = field(default_factory=dict)
     is_unreadable: bool = False
+    has_lost_write: bool = False
+    on_commit: Callable[[bytes], None] | None = None
 
     @property
     def size(self) -> int:

@@ -45,7 +45,9 @@ from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.locks import Retention
 from metaraft.raft.log import Entry
 from metaraft.raft.messages import VoteResponse
-from metaraft.rows.tree import GapVerifier
+from metaraft.rows.page_checksums import page_checksum
+from metaraft.rows.tree import LEAF, PAGE_HEADER
+from metaraft.rows.verified_pages import PageVerifier
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 
@@ -276,9 +278,25 @@ def _(*_: Any) -> bool:
     return False
 
 
-@_whole_product_mutant("believes a damaged page", GapVerifier, "verify", "corruption", "one-folder damaged-page")
+@_whole_product_mutant("believes a damaged page", PageVerifier, "verify_page", "corruption", "one-folder damaged-page")
 def _(*_: Any) -> None:
-    """a read does not verify the database pages between two rows, so a corrupt row count makes a row seem absent"""
+    """no page of the database is compared with its checksum, so a corrupt row count makes a row seem absent"""
+
+
+@_whole_product_mutant("believes an outdated leaf", PageVerifier, "_verify_path", "corruption", "one-folder lost-write")
+def _(original: Any, self: PageVerifier, *arguments: Any) -> Any:
+    """any well-formed leaf counts as current, although the drive may have lost its last write"""
+
+    def accept_leaf(number: int, page: bytes) -> None:
+        if PAGE_HEADER.unpack_from(page)[:3:2] == (number, LEAF) and not self.tree.checksums.entries.readonly:
+            self.tree.checksums.entries[number] = page_checksum(page)
+        PageVerifier.verify_page(self, number, page)
+
+    vars(self)["verify_page"] = accept_leaf
+    try:
+        return original(self, *arguments)
+    finally:
+        del vars(self)["verify_page"]
 
 
 @_whole_product_mutant(

@@ -19,7 +19,7 @@ from random import Random
 from api.operator.extras import sizing
 from api.steward.lease import REST_AFTER_S, StewardLease
 from chaos.sim.campaign import FAULT_PREFIX
-from chaos.sim.machine.drives import Drive
+from chaos.sim.machine.drives import Drive, Inode
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes
@@ -28,6 +28,7 @@ from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_forked_cluster
 from chaos.sim.whole.drive_changes import Owner
 from chaos.sim.whole.kept_objects import DurableObjectsClient
+from chaos.sim.whole.lost_writes import lose_writes_of_next_commit
 from chaos.sim.whole.transcript import process_label
 from chaos.sim.whole.votes import VoteChecker
 from chunkd.store.contents import Replica, list_replicas
@@ -429,28 +430,47 @@ class Faults:
 
     def damaged_page(self) -> None:
         """Corrupt the database of the member on the drive that is allowed to lose data, at most once, by lowering the
-        node count of some LMDB pages.
-
-        Other damage to a page can crash LMDB, and with it the simulator.
-        """
-        drive = self._weak_drives[0]
-        files = [
-            file
-            for one in drive.folder.glob("meta-*/")
-            if _is_member_folder_in_use(one) and (file := database_file_path(one)).exists()
-        ]
-        if not files or self._weak.is_damaged or len(self._kept.bodies) < 5:
+        node count of some LMDB pages."""
+        if (inode := self._database_to_damage()) is None:
             return
-        self._weak.is_damaged, fd = True, drive.inode(str(files[0])).fd
+        self._weak.is_damaged, fd = True, inode.fd
         pages = PageParser(lambda at, size: posix.pread(fd, size, at))
         numbers = [max(pages.meta_pages(), key=lambda meta: meta.transaction).root]
         for page in map(pages.parse_page, numbers):
             numbers += [node.size for node in page.nodes if page.kind == BRANCH]
         counts = {number: count for number in numbers if (count := len(pages.parse_page(number).nodes)) > 3}
         for number in self._rng.sample([*counts], min(len(counts), self._rng.choice((1, 3, 20)))):
-            self._record_fault("damaged page", f"page {number} of {files[0]}")
+            self._record_fault("damaged page", f"page {number} on {inode.drive.folder}")
             left = self._rng.randrange(3, counts[number])
             posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + PAGE_HEADER.size - 4)
+
+    def lost_write(self) -> None:
+        """Lose some writes of one commit to the database on the drive that is allowed to lose data, at most once.
+
+        The old pages appear while the member runs, after a power cut, or after a clean stop.
+        """
+        if (inode := self._database_to_damage()) is None:
+            return
+        writes, moment = lose_writes_of_next_commit(inode, self._rng, 3), self._rng.random()
+        if moment < 0.15:
+            self.restart(self._weak)
+        else:
+            WORLD.sleep(self._rng.choice((0, 0, 0.02, 0.2)))
+        for write in () if self._weak.is_damaged else writes:
+            if write.reveal():
+                self._weak.is_damaged = True
+                self._record_fault("lost write", f"{write} on {inode.drive.folder}")
+        if moment > 0.75:
+            self._power_cycle("power cut", [self._weak])
+
+    def _database_to_damage(self) -> Inode | None:
+        drive = self._weak_drives[0]
+        files = [
+            file
+            for one in drive.folder.glob("meta-*/")
+            if _is_member_folder_in_use(one) and (file := database_file_path(one)).exists()
+        ]
+        return None if not files or self._weak.is_damaged or len(self._kept.bodies) < 5 else drive.inode(str(files[0]))
 
     # ---- cluster keys
 

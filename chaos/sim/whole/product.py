@@ -46,7 +46,7 @@ lazy from cluster.node_keys import peer_check
 lazy from cluster.rpc.shared_memory import SharedMemory
 lazy from metaraft.rebuild import isolation
 lazy from metaraft.rows import cold_pages, lock_table
-lazy from metaraft.rows.tree import Tree
+lazy from metaraft.rows.verified_pages import VerifiedTree
 lazy from metaraft.server import member
 lazy from metaraft.storage import applier
 
@@ -145,14 +145,14 @@ def _follow_moved_database_maps() -> None:
 
     Simulated processes share the map, and it moves when a new writer opens the database.
     """
-    begin = Tree.begin
+    begin = VerifiedTree.begin
 
-    def begin_in_current_map(tree: Tree) -> object:
+    def begin_in_current_map(tree: VerifiedTree, **options: bool) -> object:
         if tree.env.info()["map_addr"] != tree.address:
-            vars(tree).update(vars(Tree(tree.env)))
-        return begin(tree)
+            vars(tree).update(vars(VerifiedTree(tree.env, tree.checksums)))
+        return begin(tree, **options)
 
-    replace_attributes(Tree, begin=begin_in_current_map)
+    replace_attributes(VerifiedTree, begin=begin_in_current_map)
 
 
 def _replace_process_forking() -> None:

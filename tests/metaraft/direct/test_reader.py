@@ -30,7 +30,7 @@ from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.storage.member_folder import store_directory
 from tests.long_timeouts import LONG_TIMEOUTS
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
@@ -217,7 +217,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
 async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         await world.wait_direct()
-        monkeypatch.setattr(GapVerifyingReader, "find_single_row", lambda *_: (b"key", b"\xc1"))
+        monkeypatch.setattr(VerifyingReader, "first", lambda *_: (b"key", b"\xc1"))
         assert not await world.is_direct()
         assert await world.read() == b"first"
 

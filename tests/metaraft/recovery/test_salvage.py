@@ -186,7 +186,7 @@ def test_a_file_without_any_row_gives_no_empty_cluster(history, tmp_path):
 def test_one_damaged_object_costs_that_object_and_memory_does_not_grow(history, tmp_path, monkeypatch):
     monkeypatch.setattr(draft, "_TRANSACTION_BYTES", 100 * PAGE)
     monkeypatch.setattr("metaraft.recovery.newest.MIB", PAGE)
-    monkeypatch.setattr("metaraft.rows.tree._BRANCHES_CACHED_MAX", 2)
+    monkeypatch.setattr("metaraft.rows.tree.BRANCHES_CACHED_MAX", 2)
     peaks = []
     for count in (300, 2000):
         Store.create(folder := tmp_path / str(count), cluster_id="c", founding_level=4)

@@ -2,7 +2,6 @@
 
 import itertools
 import threading
-from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -13,9 +12,8 @@ from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
 from metaraft.rows import cold_pages, thread_reader
 from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
-from metaraft.rows.lmdb import LmdbRows, open_environment
-from metaraft.rows.tree import Tree
 from tests.metaraft.metadata import put, with_bucket
+from tests.metaraft.tracked_rows import Tracked, create
 
 
 @pytest.fixture
@@ -23,11 +21,9 @@ def readers(tmp_path):
     metadata = with_bucket()
     for key in "abc":
         metadata.do(put(key, bytes(4000)))
-    with closing(open_environment(tmp_path, 1 << 24, create=True)) as env:
-        with env.begin(write=True) as txn:
-            for row in metadata.rows.scan(b"", b"\xff"):
-                LmdbRows(txn, 0).put(*row)
-        yield ReadTransactionRunner(Tree(env), PageFaultTracker())
+    create(tmp_path, metadata.rows.scan(b"\1", b"\xff"))
+    with Tracked(tmp_path) as database:
+        yield ReadTransactionRunner(database.tree, PageFaultTracker())
 
 
 def listing(rows, after=""):

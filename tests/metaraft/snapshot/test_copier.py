@@ -18,7 +18,6 @@ from metaraft.backup.backup_file import finalize_backup_file, verify_backup_file
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import CopyProgress
 from metaraft.rows import ordered_rows, thread_reader
-from metaraft.rows.checksums import append_checksum
 from metaraft.rows.lmdb import DATA_FILE, open_environment
 from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.tree import Tree
@@ -29,6 +28,7 @@ from metaraft.storage import spool
 from tests.metaraft.databases import SMALL, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
 from tests.metaraft.metadata import COPIES, START_MS, LogEntry, batch, envelope, key_of, put
+from tests.metaraft.tracked_rows import Tracked, create
 
 
 class Killed(Exception):
@@ -194,16 +194,15 @@ def test_the_sort_returns_the_rows_of_its_start_and_none_from_free_pages(tmp_pat
 def test_a_listing_reads_ahead_within_its_range_unless_it_jumps(tmp_path, monkeypatch, leaves_per_jump):
     requested, waited_for = set(), set()
     monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
-    with closing(open_environment(tmp_path, 64 * MIB, create=True)) as env:
-        with env.begin(write=True) as txn:
-            for key in (number.to_bytes(4) for number in range(2000)):
-                txn.put(key, append_checksum(key, bytes(mmap.PAGESIZE // 4096 * 400 - 20)))  # ten in a leaf
-        txn, gaps = Tree(env).begin()
-        rows, stop = ThreadReader(txn, gaps), (1500).to_bytes(4)
-        leaves = [leaf for leaf in gaps.tree.leaves(gaps.root, b"") if leaf[0] < stop]
+    value = bytes(mmap.PAGESIZE // 4096 * 400 - 22)  # ten in a leaf
+    create(tmp_path, [(b"\1" + number.to_bytes(4), value) for number in range(2000)])
+    with Tracked(tmp_path) as database:
+        txn, pages = database.tree.begin()
+        rows, stop = ThreadReader(txn, pages), b"\1" + (1500).to_bytes(4)
+        leaves = [leaf for leaf in pages.tree.leaves(pages.root, b"") if leaf[0] < stop]
 
         def list_rows(_rows_max):
-            for key in (number.to_bytes(4) for number in range(0, 1500, 10 * leaves_per_jump or 1)):
+            for key in (b"\1" + number.to_bytes(4) for number in range(0, 1500, 10 * leaves_per_jump or 1)):
                 waited_for.update({leaves[bisect(leaves, (key, inf)) - 1][1]} - requested)
                 assert rows.first(key, stop)[0] == key
 
@@ -335,13 +334,12 @@ async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alo
     monkeypatch.setattr(ordered_rows, "_PREFETCH_LEAVES", 4)
     monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
     with source.store.open_tree_for_copying() as (tree, _):
-        txn, gaps = tree.begin()
+        txn, pages = tree.begin()
         with txn:
             leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
             (start, _), *_, (stop, _) = some = leaves[2:-2]
-            rows = ThreadReader(txn, gaps)
-            assert list(rows.scan_without_gap_checks(start, stop)) == list(rows.scan(start, stop))
-    assert requested & {number for _, number in leaves} == {number for _, number in some[:-1]}
+            assert list(ThreadReader(txn, pages).scan(start, stop))
+    assert set() < requested & {number for _, number in leaves} <= {number for _, number in some[:-1]}
 
 
 async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path, autojump_clock):

@@ -54,9 +54,9 @@ class Twins:
             ranges = [(key + suffix, bytes([key[0] + 1])) for key in keys for suffix in (b"", b"\0")]
             kinds = sorted({(start[:1], stop) for start, stop in ranges})
             return (
-                [(rows.get(key), rows.find_single_row(key, key + b"\0")) for key in keys],
+                [rows.get(key) for key in keys],
                 [rows.first(*one) for one in ranges],
-                [[*rows.scan(*one), *rows.scan_without_gap_checks(*one)] for one in kinds],
+                [[*rows.scan(*one)] for one in kinds],
             )
 
         assert await self.store.read(read_in_every_way) == await self.plain.read(read_in_every_way)

@@ -94,7 +94,7 @@ def full_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def commit(transaction: Callable[[], None], changes: Sequence[RowChange], index: int, set_hash: int) -> None:
         monkeypatch.undo()
-        cast("Any", transaction).__self__.abort()  # it is a method of an LMDB transaction
+        cast("Any", transaction).args[0].abort()  # its argument is an LMDB transaction
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(store.scrub, "commit_and_track_changes", commit)

@@ -119,7 +119,7 @@ async def test_each_slice_of_a_cold_database_is_prefetched_once_also_in_an_open_
     entries = {index: entry_of(index, put(f"{index}-a"), put(f"{index}-b")) for index in (2, 3)}
     journal = SimpleNamespace(entries=lambda start, stop, _: [entries[index] for index in range(start, stop)])
     fetched, executed = [], []
-    monkeypatch.setattr(prefetch, "_run_prefetch_jobs", lambda _rows, _cursor, jobs: fetched.extend(jobs))
+    monkeypatch.setattr(prefetch, "_run_prefetch_jobs", lambda _rows, jobs: fetched.extend(jobs))
     monkeypatch.setattr("metaraft.storage.applier.TRANSACTION_OPEN_S", TIMEOUT_S)
     store.pages.faults_until = math.inf
     applier = Applier(
