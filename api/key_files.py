@@ -4,8 +4,10 @@ Only the secret of the root key is reloaded. A new access key ID for the root ke
 """
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import trio
 
@@ -17,11 +19,16 @@ from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials, read_cluster_keys, read_credentials
 from cluster.local.key_files import Versions, key_file_versions, read_accepted_secrets, record_loaded_keys
+from cluster.local.key_wrapping import WRAPPED_NOTICE, is_wrapping_pending, wrap_if_pending
+from cluster.local.supervisor import wait_until_host_files_saved
 from cluster.log import get_logger
+from cluster.master_key import WRAPPING_LEVEL
 from cluster.sealing import Sealer
 
 CHECK_S = 2.0
 """The interval between checks of the key files."""
+
+_WRAP_RETRY_S = 20.0
 
 _log = get_logger("access")
 
@@ -86,6 +93,19 @@ class KeyReloader:
         # wait for that record.
         except OSError as error:
             _log.warning("key_versions_not_noted", reason=str(error))
+
+
+async def wrap_keys_at_level(config: Config, read_level: Callable[[], int]) -> None:
+    """Wait until the cluster has `WRAPPING_LEVEL`, and then wrap this host's secrets with its master key."""
+    while await trio.to_thread.run_sync(is_wrapping_pending, config):
+        try:
+            if read_level() >= WRAPPING_LEVEL and await trio.to_thread.run_sync(wrap_if_pending, config):
+                _log.warning("keys_wrapped", advice=WRAPPED_NOTICE)
+                await trio.to_thread.run_sync(wait_until_host_files_saved, Path(config.base))
+        except (TrilithError, OSError) as error:
+            _log.warning("keys_not_wrapped", reason=str(error))
+            await trio.sleep(_WRAP_RETRY_S)
+        await trio.sleep(CHECK_S)
 
 
 def _read_key_files(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:

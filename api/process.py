@@ -19,6 +19,7 @@ from api.core.access.principal import Principal
 from api.core.data.chunks_in_use import report_chunks_in_use
 from api.core.data.relay import RelayTopic
 from api.core.data.worker_reports import publish_workers
+from api.key_files import wrap_keys_at_level
 from api.operator.extras.load import wait_until_process_is_busy
 from api.operator.status.hosts import host_address_while_joining
 from api.operator.trace.recorder import TraceRecorder
@@ -45,6 +46,7 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import run_idle_tracker
 from cluster.local.first_layout import was_created_by_server_command
+from cluster.local.key_wrapping import is_wrapping_pending
 from cluster.local.standby import read_standby_record
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
@@ -210,6 +212,8 @@ async def _wait_to_restart_for_new_settings(config: Config, apps: ApiComponents)
 
 async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, config: Config) -> None:
     await services.start(apps.key_updates.run, apps.nodes.workers)
+    if is_wrapping_pending(config):
+        services.start_soon(wrap_keys_at_level, config, lambda: apps.nodes.space.level)
     log = partial(_log.warning, "certificate_not_renewed")
     renewal = Worker("certificate", CertificateRenewal(config).step, RENEWAL_CHECK_S, log=log)
     services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, apps.nodes.workers)

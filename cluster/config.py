@@ -12,6 +12,7 @@ import json
 import os
 import re
 import tomllib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import urlsplit
@@ -23,6 +24,7 @@ from cluster.errors import Refused
 from cluster.host_files import TOP_LEVEL_FILES, is_server_folder
 from cluster.ldap import LdapConfig
 from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timings, why_timings_invalid
+from cluster.master_key import MasterKey, master_key_for, unwrap_value_if_possible, wrap_value
 from cluster.oidc import JWKS_URL, OidcConfig, why_oidc_invalid
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size, why_duration_ambiguous
@@ -35,6 +37,8 @@ CODING_PATTERN = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
 """The syntax of an erasure coding setting: `DATA+PARITY` fragment counts, or `auto`."""
 
 FILE_NAME = "cluster.toml"
+
+_URL_PASSWORD = re.compile(r"(://[^/:@]*:)([^/]+)@")
 
 PLAN_SUFFIX = ".replacing"
 """The suffix of the plan file that is stored next to a member's folder while the member is being replaced or added."""
@@ -381,6 +385,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return bool(self.ldap.bind_password or self.alerts.webhook) or any(each.client_secret for each in self.oidc)
 
     @property
+    def master_key(self) -> MasterKey | None:
+        """The key that wraps this host's secrets. Reads the key files, and raises Refused (NoMasterKey) or OSError."""
+        return master_key_for(self.path(self.identity.credentials), self.path(self.identity.cluster_key))
+
+    @property
     def insecure_sign_in_warning(self) -> str:
         """A warning if OIDC or LDAP sign-in is configured without verified TLS, or the empty string otherwise."""
         if any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in self.oidc):
@@ -484,7 +493,13 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
 
 
 def validate_config(raw: dict[str, Any], file: Path) -> Config:
-    """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid."""
+    """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid.
+
+    If the values have a `base`, their wrapped secrets are unwrapped. A process without the master key keeps them as
+    they are, because most commands need none of them.
+    """
+    if base := raw.get("base"):
+        change_secret_settings(raw, lambda one: unwrap_value_if_possible(one, Path(base, FILE_NAME)))
     reason = _rename_old_setting_keys(raw) or find_unknown_key(raw, Config, "")
     ambiguous = _replace_ambiguous_durations(raw)
     reason = reason or _convert_units_to_numbers(raw)
@@ -496,6 +511,18 @@ def validate_config(raw: dict[str, Any], file: Path) -> Config:
     if reason is not None:
         raise Refused("BadConfig", f"{file}: {reason}")
     return config
+
+
+def change_secret_settings(raw: dict[str, Any], change: Callable[[str], str]) -> None:
+    """Replace each password in the raw values of a configuration. Of a URL, only the password is replaced."""
+    for section, name in (("ldap", "bind_password"), ("oidc", "client_secret")):
+        for table in toml_tables_of(raw.get(section)):
+            if isinstance(value := table.get(name), str) and value:
+                table[name] = change(value)
+    for section, name in (("audit", "webhook"), ("alerts", "webhook"), ("outbound", "proxy")):
+        for table in toml_tables_of(raw.get(section)):
+            if isinstance(value := table.get(name), str):
+                table[name] = _URL_PASSWORD.sub(lambda found: f"{found[1]}{change(found[2])}@", value, count=1)
 
 
 def invalid(config: Config) -> str | None:
@@ -709,13 +736,14 @@ def _find_struct_type(hint: Any) -> type[msgspec.Struct] | None:
     return next(filter(None, map(_find_struct_type, getattr(hint, "__args__", ()))), None)
 
 
-def dump(config: Config) -> str:
-    """Return the configuration as TOML that `load` can read back.
+def dump(config: Config, key: MasterKey | None = None) -> str:
+    """Return the configuration as TOML that `load` can read back. A `key` wraps its passwords.
 
     The sections `s3`, `audit`, `outbound`, `metrics`, `limits` and `timings` omit values that equal their defaults.
     """
     values = msgspec.to_builtins(config)
     del values["base"], values["ambiguous_durations"]
+    change_secret_settings(values, lambda one: wrap_value(one, key))
     return dump_raw_config(values)
 
 

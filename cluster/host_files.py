@@ -61,6 +61,8 @@ class HostFile(NamedTuple):
     """Whether mirrors and backups include the file, so that a recovery restores it (`cluster.local.setup`)."""
     is_set_aside: bool = False
     """Whether a recovery moves the file aside, because the recovered cluster must not use it."""
+    is_wrapped: bool = False
+    """Whether a master key wraps the whole file (`cluster.master_key`)."""
     shared_as: str = ""
     """The name of the shared item (a group of files that hosts synchronize together) that contains this file
     (`api.steward.host_sync.items`).
@@ -70,39 +72,41 @@ class HostFile(NamedTuple):
 
 
 HOST_FILES = (
-    HostFile("cluster.key", is_needed=True, is_set_aside=True, shared_as=CLUSTER_KEY),
-    HostFile("credentials.json.accepted", is_set_aside=True, shared_as=ROOT_KEY),
-    HostFile("credentials.json", is_needed=True, in_setup=True, is_set_aside=True, shared_as=ROOT_KEY),
+    HostFile("cluster.key", is_needed=True, is_set_aside=True, is_wrapped=True, shared_as=CLUSTER_KEY),
+    HostFile("credentials.json.accepted", is_set_aside=True, is_wrapped=True, shared_as=ROOT_KEY),
+    HostFile("credentials.json", is_needed=True, in_setup=True, is_set_aside=True, is_wrapped=True, shared_as=ROOT_KEY),
     HostFile(RETIRED_FILE, in_setup=True),
     HostFile("tls/ca.key", shared_as=CA_KEY),
     HostFile("tls/public-ca.key", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public-ca.pem", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public.key", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public.pem", in_setup=True, shared_as=CERTIFICATE),
-    HostFile(MINIO_CONFIG_FILE, in_setup=True, shared_as=MINIO_CONFIG),
+    HostFile(MINIO_CONFIG_FILE, in_setup=True, is_wrapped=True, shared_as=MINIO_CONFIG),
     HostFile(BACKUP_PASSWORD_FILE, is_needed=True, in_setup=True, shared_as=BACKUP_PASSWORD),
     HostFile("metrics.token"),
-    HostFile("recipient.secret", is_needed=True, is_set_aside=True),
-    HostFile("shared.json", is_set_aside=True),
+    HostFile("recipient.secret", is_needed=True, is_set_aside=True, is_wrapped=True),
+    HostFile("shared.json", is_set_aside=True, is_wrapped=True),
     HostFile("members.json", is_set_aside=True),
     HostFile("address.json"),
     HostFile("restored.json", is_needed=True, is_set_aside=True),
     HostFile("restoring"),
     HostFile(COPIED_FILE, is_set_aside=True),
     HostFile(STANDBY_FILE, is_needed=True),
-    HostFile("joining.json"),
+    HostFile("joining.json", is_wrapped=True),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile(CHANGES_FILE, is_set_aside=True),
     HostFile(CHOICES_FILE, is_needed=True, in_setup=True),
-    HostFile(APPLIED_SETTINGS_FILE),
+    HostFile(APPLIED_SETTINGS_FILE, is_wrapped=True),
     # A recovery moves `cluster.toml` aside after all other files, because this file marks the folder as a cluster.
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),
 )
 
 TOP_LEVEL_FILES = tuple(one.name for one in HOST_FILES if "/" not in one.name)
 """The names of the host files that are not in the `tls` folder."""
+
+WRAPPED_FILES = tuple(one.name for one in HOST_FILES if one.is_wrapped)
 
 
 def is_server_folder(folder: str | os.PathLike[str]) -> bool:

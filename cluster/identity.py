@@ -27,6 +27,7 @@ lazy from cryptography.x509 import oid
 from cluster.config import Config, NodeConfig, TcpAddress, parse_address, role_of
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
+from cluster.master_key import read_secret_file, scratch_key, wrap_content, write_secret_file
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
 lazy from cluster.log import get_logger
@@ -378,7 +379,7 @@ def make_root_key_file(path: Path) -> Credentials:
 
 def write_credentials(path: Path, credentials: Credentials) -> None:
     """Write the root key to its file, replacing any previous content."""
-    write_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n", 0o600)
+    write_secret_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n")
 
 
 def _has_loose_permissions(file: Path, bits: int) -> bool:
@@ -397,13 +398,13 @@ def _has_loose_permissions(file: Path, bits: int) -> bool:
 def read_credentials(path: Path) -> Credentials:
     """Read the root key.
 
-    Raises Refused (NoKeys) if the file is unreadable, invalid or readable by other users. The message never quotes the
-    file's content.
+    Raises Refused (NoKeys) if the file is unreadable, invalid or readable by other users, and Refused (NoMasterKey).
+    The message never quotes the file's content.
     """
     try:
         if _has_loose_permissions(path, 0o077):
             raise Refused("NoKeys", f"{path} can be read by others; its mode must be 0600")
-        found = decode_json(path.read_bytes(), Credentials)
+        found = decode_json(read_secret_file(path), Credentials)
     except OSError as error:
         raise Refused("NoKeys", f"{path} cannot be read: {error.strerror}") from error
     except NotJson as error:
@@ -478,7 +479,12 @@ def make_cluster_key(path: Path) -> None:
 
 def write_cluster_keys(path: Path, keys: ClusterKeys) -> None:
     """Write the cluster keys to their file, replacing any previous content."""
-    write_file(path, keys.encode(), 0o600)
+    write_secret_file(path, keys.encode())
+
+
+def write_scratch_cluster_keys(path: Path, keys: ClusterKeys) -> None:
+    """Write the cluster keys to a temporary file that only this process and its forks can decrypt."""
+    write_file(path, wrap_content(keys.encode(), scratch_key()), 0o600)
 
 
 def read_cluster_key(path: Path) -> bytes:
@@ -490,13 +496,13 @@ def read_cluster_key(path: Path) -> bytes:
 def read_cluster_keys(path: Path) -> ClusterKeys:
     """Read the cluster keys.
 
-    Raises Refused (NoClusterKey) if the file is missing, invalid or readable by other users. The message never quotes
-    the file's content.
+    Raises Refused (NoClusterKey) if the file is missing, invalid or readable by other users, and Refused
+    (NoMasterKey). The message never quotes the file's content.
     """
     try:
         if _has_loose_permissions(path, 0o077):
             raise Refused("NoClusterKey", f"{path} can be read by others; its mode must be 0600")
-        return ClusterKeys.decode(decode_text(path.read_bytes()))
+        return ClusterKeys.decode(decode_text(read_secret_file(path)))
     except FileNotFoundError as error:
         raise Refused(
             "NoClusterKey",

@@ -40,6 +40,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
+from cluster.master_key import use_key_of_running_host
 from cluster.work_folder import host_file_names, is_work_folder, persistent_cluster_folder, work_folder_if_running
 lazy from cluster import identity
 lazy from cluster.identity import file_version
@@ -55,7 +56,8 @@ _SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")
 _KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 _KEY_ADVICE = (
-    "`trilith user add NAME` on a host of the cluster creates a key, and the root key is in credentials.json there"
+    "`trilith user add NAME` on a host of the cluster creates a key, and `trilith key show-root` there "
+    "prints the root key"
 )
 
 
@@ -122,6 +124,7 @@ def existing_cluster_directory(option: str | None) -> Path:
     chosen[option] = chosen.get(option) or _choose_cluster_directory(option)
     folder = work_folder_if_running(chosen[option])
     _require_cluster_files_readable(folder)
+    use_key_of_running_host(folder)
     if is_work_folder(folder) and context is not None:
         context.call_on_close(partial(_wait_until_host_files_saved, folder, _host_file_versions(folder)))
     return folder

@@ -30,6 +30,7 @@ from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, NotReadyReasons, write_endpoints
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import AddressChange, is_reachable_by_other_hosts, pending_address_change
+from cluster.local.key_wrapping import master_key_id
 from cluster.local.log_pipe import LogPipe
 from cluster.local.standby import is_standby
 from cluster.local.stderr_echo import BackgroundWriter
@@ -37,6 +38,7 @@ from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import configure, redirect_log_to_file
+from cluster.master_key import offer_master_key, supplied_master_key
 from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
 from cluster.process import release_freed_memory
 lazy from api.host.new_address import finish_address_change
@@ -188,6 +190,7 @@ async def run_nodes(
                         failure = error
                     nursery.cancel_scope.cancel()
 
+                nursery.start_soon(_offer_master_key, folders.base)
                 for task in (announce, restart, monitor, own.publish):
                     nursery.start_soon(task)
                 received.add(await anext(signals))
@@ -218,6 +221,14 @@ async def run_nodes(
     if received:
         return "execute" if received == {signal.SIGUSR2} else "stop"
     return "restart" if again else "stop"
+
+
+async def _offer_master_key(folder: Path) -> None:
+    try:
+        if key := supplied_master_key():
+            await offer_master_key(folder, key)
+    except OSError as error:
+        print_message(f"warning: commands need the master key in their environment, because its socket fails: {error}")
 
 
 def _handled_signals(*, is_server: bool) -> list[signal.Signals]:
@@ -330,7 +341,15 @@ def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, con
         home, outer = Path(config.home), enclosing_minio_folder(Path(config.home))
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
         print_message(
-            ready_message(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server)
+            ready_message(
+                folder,
+                logs,
+                objects,
+                operator,
+                endpoints.operator,
+                has_bucket=not config.is_server,
+                is_wrapped=bool(master_key_id(config)),
+            )
         )
     else:
         print_message(f"This host's nodes are running: {', '.join(node.name for node in config.nodes)}")
@@ -383,17 +402,25 @@ def display_listen_url(url: str) -> str:
 
 
 def ready_message(
-    folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
+    folder: Path,
+    logs: Path,
+    objects: str,
+    operator: str,
+    operator_url: str,
+    *,
+    has_bucket: bool = True,
+    is_wrapped: bool = False,
 ) -> str:
     """Return the message that is printed when the host is ready: its endpoints, its files, and example commands."""
     where = "" if (named := enclosing_minio_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
     command = _shortest_path_form(trilith_executable())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
+    keys = f"{command} key show-root{where}" if is_wrapped else folder / "credentials.json"
     return f"""Trilith is ready.
   objects   {objects}
   operator  {operator}
   console   {operator_url}/console/
-  keys      {folder / "credentials.json"}
+  keys      {keys}
   logs      {logs}
 Try:{first}
   date | {command} put - default/hello.txt{where}

@@ -45,6 +45,7 @@ from cluster.local.hosts import (
     record_cluster_folder_path,
     refuse_copied_folder,
 )
+from cluster.local.key_wrapping import apply_master_key_at_start
 from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.standby import REUSED_FOLDER, TOKEN_VARIABLE, refuse_on_standby
@@ -53,6 +54,7 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
 from cluster.local.takeover import refuse_start_if_minio_data_unverified, refuse_unfinished_takeover
 from cluster.local.waiting import refuse_if_autojoin_waiting
 from cluster.machine import memory_limit
+from cluster.master_key import supplying
 from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_memory_bytes
 from cluster.ports import StartupListenSocket, format_listen_address, parse_listen_address, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
@@ -85,7 +87,7 @@ def run_host(
 
 @contextlib.contextmanager
 def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = None) -> Iterator[FolderSet]:
-    """Lock the folders of a host, and repair their configuration and key files.
+    """Lock the folders of a host, repair their configuration and key files, and supply its master key.
 
     If the folders contain no cluster, `create` creates one, by default from the spec. Raises Refused if a folder must
     not be used, and Unavailable (DriveHangs) if a needed drive hangs.
@@ -96,7 +98,12 @@ def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = 
         folders.open(
             partial(create, folders) if create else partial(create_cluster_in_locked_folders, spec, forks=True)
         )
-        yield folders
+        key, message = apply_master_key_at_start(load(folders.base / FILE_NAME))
+        if message:
+            folders.refresh(trusts_base=True)
+            print_message(message)
+        with supplying(key):
+            yield folders
 
 
 def apply_declarations_at_start(file: str, config: Config, endpoints: Endpoints) -> None:

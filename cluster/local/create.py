@@ -56,10 +56,11 @@ from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_own_client_
 from cluster.local.restored import RESTORED_FILE, SET_ASIDE_PREFIX, RestoreRecord, write_restore_record
 from cluster.local.role_logs import reason_in_last_log_line
 from cluster.local.settings import SHARED_SETTINGS
-from cluster.local.setup import HostConfigBackup, Secrets, is_inside_cluster_folder
+from cluster.local.setup import HostConfigBackup, Secrets, is_inside_cluster_folder, write_setup_file
 from cluster.local.supervisor import RUN_NAME, role_command
 from cluster.local.weights import FIRST_WEIGHT, file_system_size_bytes, placement_weight_for_size
 from cluster.machine import available_cores_rounded_up, memory_bytes
+from cluster.master_key import MasterKey, master_key_for, scratch_key, supplied_master_key, supplying
 from cluster.ports import (
     format_listen_address,
     free_loopback_ports,
@@ -171,14 +172,16 @@ def initialize_cluster(
     for path in (str(directory), *shape.member_dir, *shape.disks):
         if reason := describe_missing_durability(Path(path)):
             raise Refused("BadFolder", reason)
-    write_file(draft, dump(config).encode(), 0o600 if config.has_secrets else 0o666)
+    key = master_key_for_new_host(shape, origin.cluster_key if origin else None)
+    write_file(draft, dump(config, key).encode(), 0o600 if config.has_secrets else 0o666)
     try:
         if origin is not None:
             write_restore_record(directory, origin.restored)
         if shape.is_server:
             (directory / APPLIED_VARIABLES_FILE).touch()
-        _create_keys(config, shape, origin)
-        _prepare_node_folders(draft, config, origin, forks=forks and preload_modules_for_fork())
+        with supplying(key):
+            _create_keys(config, shape, origin)
+            _prepare_node_folders(draft, config, origin, forks=forks and preload_modules_for_fork())
         if origin is None and not shape.is_server:  # a recovery restores this file from the backup
             write_file(directory / FIRST_LAYOUT_FILE, LAYOUTS[False].encode())
     except BaseException:
@@ -383,9 +386,8 @@ def _with_restored_settings(config: Config, shape: ClusterOptions, origin: Resto
 def _restore_host_files(config: Config, shape: ClusterOptions, origin: RestoreSource) -> None:
     """Restore the missing host files from the backup. Issues a new client-facing certificate if the old one is lost."""
     for name, content in origin.secrets.files.items():
-        if is_inside_cluster_folder(name) and not (file := Path(config.base, name)).exists():
-            file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_file(file, content, 0o600)
+        if is_inside_cluster_folder(name) and not Path(config.base, name).exists():
+            write_setup_file(Path(config.base), name, content, config.master_key)
     tls = config.path(config.identity.tls)
     if (
         config.s3.public_listen
@@ -395,6 +397,12 @@ def _restore_host_files(config: Config, shape: ClusterOptions, origin: RestoreSo
         install_or_issue_certificate(
             tls, PublicAccess(config.s3.public_url or "https://localhost"), filter(None, [shape.address])
         )
+
+
+def master_key_for_new_host(shape: ClusterOptions, old_key_file: Path | None) -> MasterKey | None:
+    """Return the supplied master key, or else the key that wraps the `cluster.key` from which the host is restored."""
+    key = supplied_master_key(accepts_minio=shape.is_server) or (master_key_for(old_key_file) if old_key_file else None)
+    return None if key == scratch_key() else key
 
 
 def socket_folder(directory: Path, cluster_id: str) -> str:

@@ -9,7 +9,8 @@ root secret is being rotated, `credentials.json.accepted` lists the secrets that
 import hashlib
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -19,8 +20,10 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
+from cluster.linux import fcntl
 from cluster.local.sections import lock_file_for_change
 from cluster.local.supervisor import wait_until_host_files_saved
+from cluster.master_key import master_key_for, read_secret_file, wrap_content
 from cluster.process import process_start_time, read_pid
 
 OVERLAP_S = 2 * 3600
@@ -60,6 +63,14 @@ class _LoadedKeysRecord(msgspec.Struct, frozen=True):
     versions: Versions
 
 
+@contextmanager
+def lock_shared_files(config: Config) -> Iterator[None]:
+    """Hold the lock that prevents other processes of this host from changing the files that hosts share."""
+    with open(Path(config.base, "shared.json.lock"), "a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def accepted_secrets_file(config: Config) -> Path:
     """Return the path of the file that lists the additionally accepted root secrets."""
     return config.host_file("credentials.json.accepted")
@@ -80,7 +91,7 @@ def read_accepted_secrets(config: Config, now: float) -> tuple[AcceptedSecret, .
     unreadable."""
     file = accepted_secrets_file(config)
     try:
-        found = msgspec.json.decode(file.read_bytes(), type=tuple[AcceptedSecret, ...])
+        found = msgspec.json.decode(read_secret_file(file), type=tuple[AcceptedSecret, ...])
     except FileNotFoundError:
         return ()
     except OSError, ValueError:
@@ -164,7 +175,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
         if len(others) > _ACCEPTED_MAX:
             message = f"{len(others) - 1} previous root secrets are still accepted; use --revoke to invalidate them"
             raise Refused("TooManySecrets", message)
-        write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
+        write_file(accepted, wrap_content(msgspec.json.encode([*others.values()]), master_key_for(file)), 0o600)
         spread()
         if config.is_server:  # record the replaced secret, because the server's environment may still contain it
             retired = sorted({*_read_retired_secret_hashes(config), _hash_secret(current.secret_key)})

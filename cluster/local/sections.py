@@ -17,6 +17,7 @@ from cluster.config import (
     ChunkdConfig,
     Config,
     TcpAddress,
+    change_secret_settings,
     dump_raw_config,
     load,
     parse_toml,
@@ -25,6 +26,7 @@ from cluster.config import (
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
+from cluster.master_key import is_wrapped, wrap_value
 from cluster.process import read_pid
 from cluster.text import decode_text
 from cluster.work_folder import RUN_NAME, UNSTORED_FILE
@@ -48,6 +50,9 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
         wanted = deepcopy(current := parse_toml(before, file))
         change(wanted)
         config = validate_config(deepcopy(wanted) | base, source or file)
+        change_secret_settings(
+            wanted, lambda one: one if is_wrapped(one.encode()) else wrap_value(one, config.master_key)
+        )
         if wanted != current:
             after = dump_raw_config(wanted).encode()
             # If the file was edited by hand, change its text in place to keep the comments and formatting.

@@ -17,6 +17,7 @@ from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.limits import RENAMED_SETTINGS
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import Document, edit_config
+from cluster.master_key import read_secret_file
 from cluster.text import why_duration_ambiguous
 
 SHARED_SETTINGS = (
@@ -89,7 +90,7 @@ def changes_needing_host_restart(before: Config, after: Config) -> list[str]:
 def keys_from_settings_file(config: Config) -> list[str]:
     """Return the keys of the settings that `trilith autojoin --settings` overwrites at each start. Blocks."""
     file = Path(config.base, APPLIED_SETTINGS_FILE)
-    given = parse_shared_settings(file.read_bytes(), file) if file.exists() else {}
+    given = parse_shared_settings(read_secret_file(file), file) if file.exists() else {}
     kept = {f"s3.{name}" for name in HTTPS_KEYS if name not in given.get("s3", ())}
     return [key for key in setting_keys(config) if key.partition(".")[0] in given and key not in kept]
 

@@ -14,11 +14,13 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, Config, load, validate_config
+from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
-from cluster.host_files import HOST_FILES
+from cluster.host_files import HOST_FILES, WRAPPED_FILES
 from cluster.identity import file_version, read_cluster_keys
 from cluster.local.address import missing_configured_address
 from cluster.local.hosts import local_nodes_only, own_host_address
+from cluster.master_key import MasterKey, read_secret_file, wrap_content
 from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
@@ -109,8 +111,8 @@ def encode_host_config_backup(config: Config) -> bytes:
     config = _reload_config(config)
     files, sealed = {}, b""
     for name, file in _host_config_backup_files(config).items():
-        with suppress(OSError):
-            files[name] = file.read_bytes()
+        with suppress(OSError, ValueError, Refused):
+            files[name] = read_secret_file(file) if name in WRAPPED_FILES else file.read_bytes()
     with suppress(Refused):
         sealer = Sealer(read_cluster_keys(config.path(config.identity.cluster_key)).current)
         sealed = sealer.seal(msgspec.json.encode(Secrets.from_config(config, files)).decode(), _PURPOSE)
@@ -126,6 +128,12 @@ def encode_host_config_backup(config: Config) -> bytes:
             HostConfigBackup(values, own_host_address(config) or missing_configured_address(config), nodes, sealed)
         )
     )
+
+
+def write_setup_file(folder: Path, name: str, content: bytes, key: MasterKey | None) -> None:
+    """Write one of `Secrets.files` to a cluster folder whose master key is `key`."""
+    (file := folder / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_file(file, wrap_content(content, key if name in WRAPPED_FILES else None), 0o600)
 
 
 def decode_host_config_backup(packed: bytes) -> HostConfigBackup | None:

@@ -1,5 +1,6 @@
 """`standby.secret`, which marks a server as a standby, and has its credential for the primary. All functions block."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
@@ -9,9 +10,13 @@ from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.host_files import STANDBY_FILE
+from cluster.master_key import master_key_for, unwrap_value_if_possible, wrap_value
 
 REUSED_FOLDER = ".becoming-standby"
 """The subfolder that has a folder's old disk while the server becomes a standby (`api.host.standby.folders`)."""
+
+SET_ASIDE = ".before-standby"
+"""The subfolder that has the metadata and keys of the cluster that a standby has replaced."""
 
 TOKEN_VARIABLE = "TRILITH_STANDBY"  # noqa: S105 - the name of a variable
 
@@ -36,24 +41,32 @@ class StandbyRecord(msgspec.Struct, frozen=True):
         return f"StandbyRecord(stage={self.stage!r})"
 
 
-def decode_standby_record(content: bytes | None) -> StandbyRecord | None:
-    """Parse the file's content, which is None if there is no file. Raises Refused (BadConfig) if it is invalid."""
+def decode_standby_record(content: bytes | None, file: Path | None = None) -> StandbyRecord | None:
+    """Parse the file's content, which is None if there is no file. Its secrets stay wrapped if this process lacks the
+    master key. Raises Refused (BadConfig) if the content is invalid."""
     try:
-        return None if content is None else msgspec.json.decode(content, type=StandbyRecord)
+        record = None if content is None else msgspec.json.decode(content, type=StandbyRecord)
     except UNDECODABLE:
         raise Refused("BadConfig", f"{STANDBY_FILE} is damaged; delete it to get the last valid one back") from None
+    return record and _with_changed_secrets(record, lambda one: unwrap_value_if_possible(one, file))
 
 
 def read_standby_record(folder: str | Path) -> StandbyRecord | None:
     """Return the record in a cluster folder, or None if the cluster has never been a standby."""
     try:
-        return decode_standby_record(Path(folder, STANDBY_FILE).read_bytes())
+        return decode_standby_record((file := Path(folder, STANDBY_FILE)).read_bytes(), file)
     except FileNotFoundError, NotADirectoryError:
         return None
 
 
 def write_standby_record(folder: str | Path, record: StandbyRecord) -> None:
-    write_file(Path(folder, STANDBY_FILE), msgspec.json.encode(record), 0o600)
+    key = master_key_for(Path(folder, "credentials.json"))
+    stored = _with_changed_secrets(record, lambda one: wrap_value(one, key))
+    write_file(Path(folder, STANDBY_FILE), msgspec.json.encode(stored), 0o600)
+
+
+def _with_changed_secrets(record: StandbyRecord, change: Callable[[str], str]) -> StandbyRecord:
+    return msgspec.structs.replace(record, token=change(record.token), secret=change(record.secret))
 
 
 def is_standby(folder: str | Path) -> bool:

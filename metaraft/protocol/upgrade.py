@@ -16,6 +16,7 @@ SAFETY_FIXES: dict[int, tuple[str, ...]] = {
     8: (
         "a retention holds even if the clock was ahead at the first start",
         "an object that is restored into an encrypted bucket is encrypted",
+        "a master key wraps the keys on the drives",
     ),
 }
 """The faults that each level above `LEVEL_MIN` corrects. The status names them until an operator raises the level."""

@@ -110,10 +110,11 @@ class Mode:
         edit_config(str(folder), change)
 
     def prepare(self, _server, limits, timings):
-        create.dump = lambda config: dump(
+        create.dump = lambda config, key: dump(
             replace(
                 config,
                 limits=replace(config.limits, **limits),
                 timings=replace(config.timings, **_SLOW_RAFT | timings),
-            )
+            ),
+            key,
         )

@@ -130,7 +130,9 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
         new.store.must("DELETE", "/plain/a0")
         trilith("backup", "add", folder.parent / "backup", "--dir", folder, env=BACKUP_PASSWORD_ENV)
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
-    trilith("backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}")
+    trilith(
+        "backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}", env=VARIABLES
+    )
     with volume.trilith() as new:
         assert new.ready().send("GET", "/plain/a0").status == 404
         assert "left out 1 item: plain/parts" in status(folder)

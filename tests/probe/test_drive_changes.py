@@ -49,6 +49,26 @@ def cancel(site, finding, **options):
     return site.run(*shlex.split(finding["cancel_command"])[1:], **options)
 
 
+def key_files(folder):
+    return [one.name for one in folder.iterdir() if one.name.startswith(("cluster.", "credentials.", "recipient."))]
+
+
+@pytest.mark.parametrize("position", [0, 3])
+def test_a_removed_drive_has_no_keys(position):
+    site, objects = start(4)
+    server = site.servers[0]
+    leaving = server.drives[position]
+    (leaving.folder / "cluster.key.damaged").write_bytes((leaving.folder / "cluster.key").read_bytes())
+    assert "The server's keys are deleted" in site.run("disk", "remove", leaving.folder, "--yes")
+    assert not key_files(leaving.folder)
+    site.wait_ok()
+    server.drives.append(server.drives.pop(position))
+    restart_with(site, server.drives)
+    site.wait_ok()
+    assert not key_files(leaving.folder)
+    assert_has(site, objects)
+
+
 def test_new_mount_points_are_used_only_once_their_drives_are_mounted():
     site, objects = start(1)
     server, parent = site.servers[0], Path("mnt").absolute()
@@ -252,7 +272,8 @@ def test_a_cancelled_replacement_releases_the_drive(then):
     change(site, "is rebuilding the data on", "the data to be rebuilt")
     restart_with(site, site.servers[0].drives)
     assert (finding := change(site, "is rebuilding the data on", "the data to be rebuilt"))["since"] == since
-    assert "the replacement is cancelled" in cancel(site, finding)
+    assert "in its place. The server's keys are deleted" in cancel(site, finding)
+    assert not key_files(drive.folder)
     Repair._run_tasks = usual
     restart_with(site, site.servers[0].drives)
     wait(lambda: "was cancelled. Clients are served" in str(site.status()["reasons"]))

@@ -16,6 +16,7 @@ from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
 from cluster.local.takeover import cluster_folder
+from cluster.master_key import MINIO_VARIABLE
 from cluster.ports import is_loopback
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -187,7 +188,8 @@ def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True)
 
 
 def warn_about_minio_variables() -> None:
-    if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
+    names = (name for name, value in os.environ.items() if value and name.startswith("MINIO_"))
+    if unused := sorted(name for name in names if not name.startswith(MINIO_VARIABLE)):
         print_message(
             f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO"
         )

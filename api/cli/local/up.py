@@ -44,6 +44,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import local_nodes_only, own_host_address
+from cluster.local.key_wrapping import master_key_id
 from cluster.local.owner import act_as_cluster_owner
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.systemd import cluster_systemd_unit
@@ -222,7 +223,8 @@ def _print_startup_result(folder: Path) -> int:
     elif endpoints.operator:
         objects = foreground.display_object_url(config, endpoints.object)
         operator = foreground.display_operator_url(config, endpoints.operator)
-        click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
+        keys = "`trilith key show-root`" if master_key_id(config) else folder / "credentials.json"
+        click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {keys}")
     else:
         click.echo(
             f"these nodes are running on this host: {', '.join(node.name for node in local_nodes_only(config).nodes)}"

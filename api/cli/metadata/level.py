@@ -8,8 +8,10 @@ import trio
 from api.cli.options import dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.host.session import run_with_members
-from cluster.errors import OutcomeUnknown, Refused, Unavailable
+from cluster.errors import OutcomeUnknown, Refused, Unavailable, suppress_unavailable
 from cluster.feature_level import LEVEL, LEVEL_MIN
+from cluster.local.key_wrapping import WRAPPED_NOTICE, is_wrapping_pending, wrap_if_pending
+from cluster.master_key import WRAPPING_LEVEL
 from metaraft.members.operator import CHANGE_TIMEOUT_S, MemberListing, MembershipClient
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
@@ -56,7 +58,15 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
             print_message(f"nothing was changed, because the cluster has level {now} already")
         return max(now, target), members
 
-    now, members = run_with_members(load_cluster_config(directory), act)
+    config = load_cluster_config(directory)
+    waits = is_wrapping_pending(config)
+    now, members = run_with_members(config, act)
+    if waits and wanted is not None and now >= WRAPPING_LEVEL:
+        with suppress_unavailable("ConfigInUse"):  # an API process is wrapping the keys
+            wrap_if_pending(config)
+        print_message(f"{WRAPPED_NOTICE}. Then run `trilith cluster-key rotate`, because the drives had the plain key")
+    elif waits:
+        print_message(f"from level {WRAPPING_LEVEL} on, the master key wraps this host's keys, and each start needs it")
     if as_json:
         print_json({"level": now, "members": [{"name": one.name, "version": one.version or None} for one in members]})
         return

@@ -34,6 +34,7 @@ from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
+from cluster.local.key_wrapping import unwrap_host
 from cluster.local.sections import lock_file_for_change
 from cluster.ports import parse_listen_address
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
@@ -192,6 +193,19 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         f"{_cluster_key_display_path(config)} has no previous key any more; "
         "secrets and temporary credentials that were encrypted with a previous key are refused"
     )
+
+
+@cluster_key.command()
+@dir_option("the cluster")
+def unwrap(directory: str | None) -> None:
+    """Store this host's keys without the master key, so that it starts without one.
+
+    A running host needs no variable for this. A start with a master key wraps the keys again.
+    """
+    if unwrap_host(load_cluster_config(directory)):
+        click.echo("this host's keys are stored in plain; remove the master key from its environment")
+    else:
+        click.echo("no master key wraps this host's keys")
 
 
 async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -> int:

@@ -10,7 +10,13 @@ from functools import partial
 from pathlib import Path
 
 from api.host.admin.layout import cancel_improvement
-from api.host.admin.reshape import added_folders, check_folder_removal, find_server_folder, wait_for_drive_change
+from api.host.admin.reshape import (
+    added_folders,
+    check_folder_removal,
+    describe_keys_in_released_folders,
+    find_server_folder,
+    wait_for_drive_change,
+)
 from api.host.background import wait_until
 from api.host.folders.folder import CANCELLED_FILE
 from api.host.session import run_with_admin
@@ -81,16 +87,18 @@ def cancel_growth(config: Config, observer: ActionObserver, *, plan: bool) -> No
     Raises Refused: CannotCancel if the server is not growing, and the errors of `check_folder_removal`. Raises
     Unavailable (NotRunning) if the server is not running.
     """
-    drives = _request_end_of_growth(config, observer, plan=plan)
+    drives, before = _request_end_of_growth(config, observer, plan=plan), server_folders(config.base)
     if plan:
         observer.result_line("the server would release the new folders")
         return
     wait_for_drive_change(config, observer, lambda layout: not (layout.cancel or layout.leaving))
-    if len(server_folders(config.base)) > drives:
+    if len(after := server_folders(config.base)) > drives:
         raise Refused("CannotCancel", "the new folders stay in the server, because their removal was cancelled")
     observer.result_line(
         "the growth is cancelled: unmount the new drives, and remove their folders from the command line. "
-        "They may contain the cluster's keys"
+        + describe_keys_in_released_folders(
+            config, [one for one in before if all(one.path != kept.path for kept in after)]
+        )
     )
 
 
@@ -138,7 +146,10 @@ def cancel_replacement(config: Config, name: str, observer: ActionObserver, *, p
     wait_until_host_files_saved(Path(config.base))
     if not wait_until(lambda: not has_running_supervisor(Path(found.path)), RELEASE_TIMEOUT_S, pause_s=0.5):
         raise Unavailable("StillRunning", f"the server still uses {shown}; see {status_command(config.base)}")
-    observer.result_line(f"the replacement is cancelled: unmount {shown}, and mount an empty drive in its place")
+    observer.result_line(
+        f"the replacement is cancelled: unmount {shown}, and mount an empty drive in its place. "
+        + describe_keys_in_released_folders(config, [found])
+    )
 
 
 def _require_running_server(config: Config) -> None:

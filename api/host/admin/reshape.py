@@ -14,6 +14,7 @@ Rules:
   hosts.
 """
 
+import os
 import shutil
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -51,6 +52,7 @@ from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
 from cluster.disk import write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
+from cluster.host_files import COPY_FILE
 from cluster.identity import any_node_uses_tcp
 from cluster.local.change_waits import ChangeWait, record_change_wait
 from cluster.local.endpoints import read_endpoints
@@ -67,7 +69,7 @@ from cluster.local.server_layout import (
 )
 from cluster.local.standby import is_standby, refuse_on_standby
 from cluster.local.supervisor import RUN_NAME, request_node_removal, supervisor_pid, wait_until_host_files_saved
-from cluster.local.takeover import enclosing_minio_folder
+from cluster.local.takeover import cluster_folder, enclosing_minio_folder
 from cluster.planner.model import MEMBERS, Redundancy
 from cluster.planner.text import describe_plan
 from cluster.text import plural
@@ -213,8 +215,25 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
     observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
         f"Keep its files until {status_command(config.base)} reports ok, because objects may need them until then. "
-        "It still contains the cluster's keys"
+        + describe_keys_in_released_folders(
+            config, [found or ServerFolder(str(cluster_folder(folder)), (), works=True)]
+        )
     )
+
+
+def describe_keys_in_released_folders(config: Config, folders: Sequence[ServerFolder]) -> str:
+    """Wait until the supervisor has handled the folders that have left the server, and say whether they have keys."""
+    wait_until_host_files_saved(Path(config.base))
+    if left := [one for one in folders if not one.works or _may_have_keys(Path(one.path))]:
+        return f"The server's keys may remain in {_folder_names(left)}, so wipe that drive or rotate the keys"
+    return "The server's keys are deleted from the drive" + "s" * (len(folders) > 1)
+
+
+def _may_have_keys(folder: Path) -> bool:
+    try:
+        return not (names := os.listdir(folder)) or not {COPY_FILE, FILE_NAME}.isdisjoint(names)
+    except OSError:
+        return True
 
 
 def find_server_folder(config: Config, folder: Path) -> ServerFolder | None:

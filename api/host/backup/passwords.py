@@ -23,7 +23,7 @@ from api.operator.minio.config.variables import MinioVariables, read_docker_secr
 from api.steward.backup_password import BackupPassword, record_stored_tag, unwrap_cluster_keys
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused
-from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.identity import read_cluster_keys, write_scratch_cluster_keys
 from cluster.local.sudo import readable_input_path
 from cluster.sealing import ClusterKeys, key_id
 from metaraft.backup.backup_file import read_wrapped_cluster_keys
@@ -176,7 +176,7 @@ def key_file_for_backup_file(file: Path, given: BackupSecrets, folder: Path) -> 
     keys: ClusterKeys | None = next(filter(None, found), None)
     if keys is None:
         return None
-    write_cluster_keys(key_file := folder / "backup.key", keys)
+    write_scratch_cluster_keys(key_file := folder / "backup.key", keys)
     return key_file
 
 

@@ -13,7 +13,7 @@ from api.core.kms.material import can_decrypt_key, encrypting_cluster_key_hashes
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.verify import RunVerification
 from cluster.errors import Corrupt, Refused
-from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.identity import read_cluster_keys, write_scratch_cluster_keys
 from cluster.local.restored import OldDisk
 from cluster.sealing import Sealer
 from cluster.text import plural
@@ -140,7 +140,7 @@ def fetch_and_verify_metadata(destination: Destination, run: RunManifest) -> tup
     file, key_file = destination.scratch / "metadata", None
     destination.fetch_metadata(run, file)
     if (keys := destination.cluster_keys_for_run(run)) is not None:
-        write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
+        write_scratch_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
     return file, key_file, verify_backup(file, key_file, destination.progress)
 
 

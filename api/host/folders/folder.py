@@ -22,8 +22,10 @@ from api.host.folders.own_files import (
     Files,
     HostFilesCopy,
     config_from_files,
+    delete_host_files,
     read_cluster_copy_file,
     read_host_files,
+    wrap_like_host,
     write_cluster_copy_file,
     write_or_delete_file,
 )
@@ -31,7 +33,7 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
 from cluster.disk import is_same_file, sync_directory
 from cluster.errors import Refused
-from cluster.host_files import COPY_FILE
+from cluster.host_files import COPY_FILE, WRAPPED_FILES
 from cluster.installed import VersionReplaced
 from cluster.limits import DRIVE_GIVE_UP_S, UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
@@ -315,7 +317,8 @@ class HostFolder:
             found, wanted = scan.files.get(name), copy.files.get(name)
             if found != wanted:
                 if found and found != known.get(name):
-                    write_or_delete_file(self.path, f"{Path(name).name}.damaged", found)
+                    kept = wrap_like_host(found, copy.files) if name in (*WRAPPED_FILES, FILE_NAME) else found
+                    write_or_delete_file(self.path, f"{Path(name).name}.damaged", kept)
                 write_or_delete_file(self.path, name, wanted)
             known.pop(name, None)
             known.update({} if wanted is None else {name: wanted})
@@ -327,6 +330,14 @@ class HostFolder:
         files that `copy` contains."""
         _require_same_drive(self.path, self._scan.identity)
         write_cluster_copy_file(self.path, copy)
+
+    def delete_config_and_key_files(self) -> None:
+        """Delete the configuration and key files of a folder that has left its server. If the drive refuses, the next
+        scan still finds them."""
+        self.known_files = self._version = None
+        with suppress(OSError):
+            _require_same_drive(self.path, self._scan.identity)
+            delete_host_files(self.path, self._scan.files)
 
     def publish_endpoints(self, endpoints: Endpoints | None) -> None:
         """Write the pid file and the endpoints file into this folder, for a host that runs from a work folder.

@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from api.client.known_clusters import remember_cluster
 from api.host.folders import forks
 from api.host.folders.folder import CANCELLED_FILE, HostFolder
 from api.host.folders.mount_records import describe_missing_mount, record_mount
@@ -38,13 +39,14 @@ from api.host.folders.own_files import (
     is_deleted_on_purpose,
     parse_cluster_keys,
     read_host_files,
+    wrap_like_host,
     write_or_delete_file,
 )
 from api.host.folders.work import open_work_folder, set_link, set_work_folder_links
 from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import CHOICES_FILE, LAYOUT_FILE, STANDBY_FILE
+from cluster.host_files import CHOICES_FILE, LAYOUT_FILE, STANDBY_FILE, WRAPPED_FILES
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command, trilith_executable
 from cluster.local.hosts import is_reachable_by_other_hosts
@@ -53,6 +55,7 @@ from cluster.local.server_layout import ServerLayout, current_choices, decode_ch
 from cluster.local.standby import decode_standby_record, is_standby
 from cluster.local.supervisor import hold_supervisor_pid_file, remove_new_folders_on_failure
 from cluster.local.takeover import enclosing_minio_folder
+from cluster.master_key import require_master_keys
 from cluster.planner.model import Choices
 from cluster.work_folder import (
     DRIVES_FILE,
@@ -71,6 +74,8 @@ HANG_TIMEOUT_S = 5.0
 
 SPIN_UP_TIMEOUT_S = 60.0
 """How long a starting host waits for folders that it cannot do without. Their drives may have to spin up."""
+
+KEYS_REMAIN = ". The server's keys could not be deleted from it, so wipe the drive or rotate the keys"
 
 _FORK_DESCRIPTION = "a copy of this server that has run on its own"
 
@@ -188,6 +193,10 @@ class FolderSet(ExitStack):
         path = str(one.path)
         return path in self.layout.retired and path not in self._nodes_by_folder and one not in self.new_folders
 
+    def _has_left(self, one: HostFolder) -> bool:
+        """Return whether the owner has taken a folder out of the server, or has cancelled its replacement."""
+        return one.scan.is_cancelled or self._is_folder_retired(one)
+
     def folder_of_node(self, node: str) -> HostFolder | None:
         """Return the folder that contains a member or a disk, or None if that folder was not given."""
         found = self._placement.locations.get(node)
@@ -209,6 +218,8 @@ class FolderSet(ExitStack):
             self._accept_file_changes(one, is_start=True)
         self._locate_nodes()
         self._validate_node_locations()
+        for name in (*WRAPPED_FILES, FILE_NAME, STANDBY_FILE):
+            require_master_keys(self._copy.files.get(name, b""), self.home / name)
         self._write_all_folders(self._take_folder_into_use, is_start=True)
         if len(self.folders) > 1 or not self.can_run_without_work_folder():
             self.use_work_folder()
@@ -297,12 +308,23 @@ class FolderSet(ExitStack):
             self._copy = forks.copy_with_next_generation(self._copy)
         self._write_all_folders(self._store_host_files_in_folder)
         self._record_majority_stored_generation(busy)
-        for one in self.folders:
-            if self._is_folder_retired(one) and not one.is_detached:
-                self.detach_folder(one)
         self._update_work_folder_links()
+        self._release_folders_that_have_left()
         problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
         return "" if any(not one.problem for one in self.used_folders) else "; ".join(problems)
+
+    def _release_folders_that_have_left(self) -> None:
+        """Delete the keys from the folders that have left, provided that another drive has stored them. Then close the
+        files of the removed folders."""
+        is_stored = any(not one.problem for one in self.used_folders)
+        for one in filter(self._has_left, self.folders):
+            is_own = one.scan.cluster_id in ("", self.config.cluster_id) and not self._is_diverged_folder(one)
+            if is_stored and is_own and (one.scan.copy or FILE_NAME in one.scan.files):
+                one.writing.start(one.delete_config_and_key_files, keeps_error=True).wait(HANG_TIMEOUT_S)
+                one.reading.start(one.lock_and_scan).wait(HANG_TIMEOUT_S)
+                remember_cluster(self.home, [one.path for one in self.folders])
+            if self._is_folder_retired(one) and not one.is_detached:
+                self.detach_folder(one)
 
     def findings(self) -> list[FolderFinding]:
         """Return the problems of the folders, as entries for the cluster status. Does not block."""
@@ -336,7 +358,7 @@ class FolderSet(ExitStack):
             return FolderFinding(
                 "advice",
                 f"the folder {name} was taken out of the server; remove it from the command line, "
-                "but keep its files until the status is ok",
+                f"but keep its files until the status is ok{KEYS_REMAIN if one.scan.copy else ''}",
             )
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None
@@ -577,6 +599,8 @@ class FolderSet(ExitStack):
         """Accept the configuration and key files that somebody has changed in a folder, unless they are damaged or have
         also changed in another folder."""
         scan = one.scan
+        if self._has_left(one):  # its files are being deleted
+            return
         if one.known_files is None:
             one.known_files = dict(scan.copy.files if scan.copy else scan.files)
             if scan.copy is None or scan.copy.generation not in (*self._copy.history, self._copy.generation):
@@ -613,7 +637,9 @@ class FolderSet(ExitStack):
     def _back_up_unknown_cluster_keys(self, found: bytes, file: Path) -> None:
         kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
         if parse_cluster_keys(found).difference(*map(parse_cluster_keys, kept)):
-            self._update_host_files_copy({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
+            self._update_host_files_copy(
+                {f"{CLUSTER_KEY}.replaced-{time.time_ns()}": wrap_like_host(found, self._copy.files)}
+            )
             self._add_notice(
                 f"{file} had a key that the other folders lack; that file is kept as {CLUSTER_KEY}.replaced-*"
             )

@@ -6,6 +6,7 @@ from `cluster.copy` was either changed or damaged.
 """
 
 import os
+import stat
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -17,14 +18,17 @@ from msgspec.structs import replace
 
 from api.host.folders.node_locations import NodeLocation
 from cluster.config import FILE_NAME, Config, Identity, parse_toml, validate_config
-from cluster.disk import sync_directory, write_file
+from cluster.disk import sync_directory, sync_file, write_file
 from cluster.errors import UNDECODABLE, Refused
-from cluster.host_files import COPY_FILE, HOST_FILES
+from cluster.host_files import COPY_FILE, HOST_FILES, STANDBY_FILE, WRAPPED_FILES
 from cluster.identity import Credentials
 from cluster.local.public import CA_CERTIFICATE, CA_KEY, CERTIFICATE
+from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.settings import SHARED_SETTINGS
 from cluster.local.setup import files_referenced_by_config, is_inside_cluster_folder
-from cluster.sealing import ClusterKeys
+from cluster.local.standby import SET_ASIDE
+from cluster.master_key import find_master_key, is_wrapped, wrap_content, wrapped_cluster_key_ids, wrapping_key_id
+from cluster.sealing import ClusterKeys, key_id
 from cluster.text import decode_json, decode_text
 from cluster.work_folder import host_file_names
 
@@ -127,6 +131,33 @@ def write_or_delete_file(folder: Path, name: str, content: bytes | None) -> None
     sync_directory(file.parent)
 
 
+def delete_host_files(folder: Path, names: Iterable[str]) -> None:
+    """Delete these configuration and key files of a folder, its `cluster.copy`, and the old copies of such files.
+
+    The files by which a later scan finds the others are deleted last. Raises OSError.
+    """
+    old = (*WRAPPED_FILES, STANDBY_FILE, FILE_NAME, COPY_FILE)
+    patterns = ["*.damaged", "cluster.key.*", "tls/*", *(f"{name}.new" for name in old)]
+    for aside in (f"{SET_ASIDE_PREFIX}-*", SET_ASIDE):
+        patterns += [f"{aside}/**/{name}" for name in (*old, "cluster.key.*", "tls/*")]
+    files = {*(one for pattern in patterns for one in folder.glob(pattern)), *(folder / name for name in names)}
+    # A linked subfolder, such as `tls`, may be in use elsewhere.
+    own = (one for one in files if one.parent.resolve().is_relative_to(folder.resolve()))
+    for file in (*sorted(own, key=lambda one: one == folder / FILE_NAME), folder / COPY_FILE):
+        _overwrite_and_delete(file)
+    sync_directory(folder)
+
+
+def _overwrite_and_delete(file: Path) -> None:
+    with suppress(FileNotFoundError, IsADirectoryError):
+        facts = file.lstat()
+        if stat.S_ISREG(facts.st_mode) and facts.st_nlink == 1:  # another link may be somebody's backup
+            with suppress(OSError), file.open("r+b") as opened:  # a full drive may refuse this, but can still delete
+                opened.write(bytes(facts.st_size))
+                sync_file(opened)
+        file.unlink()
+
+
 def config_from_files(files: Files) -> Config | None:
     """Parse the cluster.toml among `files`, and return it, or None if it is invalid. Its `base` is not set."""
     return _parse_config(files.get(FILE_NAME, b""))
@@ -187,10 +218,21 @@ def drops_all_cluster_keys(before: bytes, found: bytes) -> bool:
 
 
 def parse_cluster_keys(content: bytes) -> set[bytes]:
-    """Return the keys in the content of a `cluster.key` file, or an empty set if it is invalid. Does no I/O."""
+    """Return the ids of the keys in the content of a `cluster.key` file, or an empty set if it is invalid. Does no
+    I/O."""
     with suppress(ValueError):
-        return set(ClusterKeys.decode(decode_text(content)).all)
+        if is_wrapped(content):
+            return wrapped_cluster_key_ids(content)
+        return {key_id(one) for one in ClusterKeys.decode(decode_text(content)).all}
     return set()
+
+
+def wrap_like_host(content: bytes, files: Files) -> bytes:
+    """Return an old copy of a secret file as a host with these `files` stores it: wrapped if its root key is."""
+    if (wanted := wrapping_key_id(files.get(ROOT_KEY, b""))) and not is_wrapped(content):
+        with suppress(Refused):  # without the master key, the start is refused before this copy is stored
+            return wrap_content(content, find_master_key(wanted))
+    return content
 
 
 def _is_required_file(name: str) -> bool:
@@ -198,6 +240,12 @@ def _is_required_file(name: str) -> bool:
 
 
 def _is_valid_key_file(name: str, content: bytes) -> bool:
+    if is_wrapped(content):
+        return (
+            bool(wrapping_key_id(content))
+            and content.endswith(b"\n")
+            and (name != CLUSTER_KEY or bool(parse_cluster_keys(content)))
+        )
     try:
         ClusterKeys.decode(decode_text(content)) if name == CLUSTER_KEY else decode_json(content, Credentials)
     except ValueError:

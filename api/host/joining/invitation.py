@@ -57,7 +57,9 @@ from cluster.local import public
 from cluster.local.api_processes import additional_api_names
 from cluster.local.first_layout import LAYOUTS, was_created_by_server_command
 from cluster.local.hosts import local_nodes_only
+from cluster.local.key_wrapping import master_key_id
 from cluster.local.restored import find_restore_record
+from cluster.master_key import MINIO_VARIABLE, VARIABLE
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import FIRST_NODE_PORT, NODE_PORT_COUNT, format_listen_address, is_loopback, parse_listen_address
 from cluster.text import plural
@@ -163,6 +165,12 @@ class Invitation:
 
     async def _admit_host(self, join: JoinRequest) -> JoinGrant:
         _validate_join_request(join)
+        if (is_wrapped := bool(await trio.to_thread.run_sync(master_key_id, self._config))) and not join.has_master_key:
+            raise Refused(
+                "NoMasterKey",
+                f"a master key protects the cluster's drives, and each host stores the same keys; set {VARIABLE} or "
+                f"{MINIO_VARIABLE} on this host too. It may have a key of its own",
+            )
         assignment = self._assignments.get(join.address)
         if assignment is not None and (assignment.keys, len(assignment.chunkds)) != (join.keys, join.disks):
             raise Refused(
@@ -205,7 +213,10 @@ class Invitation:
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(
-            grant, tls_files=files, first_layout=LAYOUTS[was_created_by_server_command(self._config)]
+            grant,
+            tls_files=files,
+            needs_master_key=is_wrapped,
+            first_layout=LAYOUTS[was_created_by_server_command(self._config)],
         )
 
     async def _require_enough_disks(self, lost: LostHost, join: JoinRequest, info: SpaceInfo) -> None:

@@ -65,7 +65,15 @@ from api.operator.admin.hosts.locations import MemberLocation, describe_host_fau
 from api.operator.admin.schema import DiskRemoval
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty_folder
-from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
+from cluster.config import (
+    FILE_NAME,
+    Config,
+    MemberConfig,
+    TcpAddress,
+    change_secret_settings,
+    dump_raw_config,
+    parse_toml,
+)
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
@@ -84,6 +92,7 @@ from cluster.local.supervisor import (
     supervisor_pid,
     wait_until_host_files_saved,
 )
+from cluster.master_key import MasterKey, read_secret_file, supplied_master_key, wrap_content, wrap_value
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import free_node_ports, require_reachable_name, resolve_listen_address
 from cluster.twin_files import has_format_file
@@ -212,7 +221,7 @@ def _read_join_state(folder: Path) -> JoinState | None:
     decoded."""
     file = folder / JOINING_FILE
     try:
-        return msgspec.json.decode(file.read_bytes(), type=JoinState)
+        return msgspec.json.decode(read_secret_file(file), type=JoinState)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:
@@ -271,9 +280,13 @@ def has_stored_join_response(folder: Path) -> bool:
 
 
 def _save_join_state(folder: Path, state: JoinState) -> JoinState:
-    write_file(folder / JOINING_FILE, msgspec.json.encode(state), 0o600)
+    write_file(folder / JOINING_FILE, wrap_content(msgspec.json.encode(state), _master_key(state.grant)), 0o600)
     sync_directory(folder.parent)
     return state
+
+
+def _master_key(grant: JoinGrant | None) -> MasterKey | None:
+    return supplied_master_key(accepts_minio=grant is not None and grant.needs_master_key)
 
 
 def _request_certificates_and_config(
@@ -286,6 +299,8 @@ def _request_certificates_and_config(
     public = {role: key for role, (_, key) in state.keys.items()}
     disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
 
+    has_master_key = supplied_master_key(accepts_minio=True) is not None
+
     async def send_request() -> JoinState:
         async with connect_to_invitation(token) as connection:
             address = listen or connection.address
@@ -295,7 +310,7 @@ def _request_certificates_and_config(
             ports = tuple(free_node_ports(address, BASE_PORT_COUNT + disks - 1))
             with listening_on_ports(address, ports):  # the inviting host checks that it reaches these ports
                 grant = await connection.request(
-                    JoinRequest(address, zone or address, ports, public, disks, disk_ids, apis)
+                    JoinRequest(address, zone or address, ports, public, disks, disk_ids, apis, has_master_key)
                 )
         if not isinstance(grant, JoinGrant):
             raise Refused(
@@ -337,10 +352,16 @@ def _write_config_and_key_files(folder: Path, state: JoinState, grant: JoinGrant
     for name, certificate in grant.certificates.items():
         private, _ = state.keys[peer_role(ssl.PEM_cert_to_DER_cert(certificate))]
         files += [(tls / f"{name}.key", private, 0o600), (tls / f"{name}.pem", certificate, 0o644)]
+    settings = grant.config
+    if key := _master_key(grant):
+        change_secret_settings(
+            raw := parse_toml(settings.encode(), folder / FILE_NAME), lambda one: wrap_value(one, key)
+        )
+        settings = dump_raw_config(raw)
     files += [
-        (folder / "credentials.json", grant.credentials, 0o600),
-        (folder / "cluster.key", grant.cluster_key, 0o600),
-        (folder / FILE_NAME, grant.config, 0o600),  # cluster.toml is private, because settings may contain secrets
+        (folder / "credentials.json", wrap_content(grant.credentials.encode(), key).decode(), 0o600),
+        (folder / "cluster.key", wrap_content(grant.cluster_key.encode(), key).decode(), 0o600),
+        (folder / FILE_NAME, settings, 0o600),  # cluster.toml is private, because settings may contain secrets
     ]
     if grant.restored is not None:
         write_restore_record(folder, grant.restored)

@@ -73,6 +73,7 @@ class JoinRequest(msgspec.Struct, frozen=True, tag="join"):
     disks: int = 1
     disk_ids: tuple[str, ...] = ()
     apis: int = 1
+    has_master_key: bool = False
 
 
 class JoinCompleted(msgspec.Struct, frozen=True, tag="joined"):
@@ -135,6 +136,7 @@ class JoinGrant(msgspec.Struct, frozen=True, tag="grant"):
     tls_files: dict[str, bytes] = {}
     restored: RestoreRecord | None = None
     first_layout: str = ""
+    needs_master_key: bool = False
 
     def __repr__(self) -> str:
         return f"Grant({self.chunkd!r}, [hidden])"

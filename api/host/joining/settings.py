@@ -7,12 +7,12 @@ which was removed from the file returns to its defaults. The keys that enable HT
 
 from pathlib import Path
 
-from cluster.config import FILE_NAME, parse_toml
-from cluster.disk import write_file
+from cluster.config import FILE_NAME, change_secret_settings, parse_toml
 from cluster.errors import Unavailable
 from cluster.host_files import APPLIED_SETTINGS_FILE
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import HTTPS_KEYS, parse_shared_settings
+from cluster.master_key import read_secret_file, unwrap_value_if_possible, write_secret_file
 
 
 def apply_settings(folder: Path, file: Path) -> None:
@@ -24,7 +24,7 @@ def apply_settings(folder: Path, file: Path) -> None:
     """
     text, applied = file.read_bytes(), folder / APPLIED_SETTINGS_FILE
     wanted = parse_shared_settings(text, file)
-    previous = parse_shared_settings(applied.read_bytes(), applied) if applied.exists() else {}
+    previous = parse_shared_settings(read_secret_file(applied), applied) if applied.exists() else {}
 
     def change(document: Document) -> None:
         s3 = document.get("s3", {})
@@ -36,11 +36,12 @@ def apply_settings(folder: Path, file: Path) -> None:
             document["s3"] = kept | section
 
     current = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
+    change_secret_settings(current, unwrap_value_if_possible)
     change(changed := dict(current))
     if (changed, wanted) != (current, previous):
         try:
             edit_config(str(folder), change, source=file)
-            write_file(applied, text, 0o600)
+            write_secret_file(applied, text)
         except OSError as error:
             advice = (
                 "Free some space on that drive, or go back to the previous settings, with which this host can start"

@@ -49,7 +49,13 @@ from api.host.recovery.surviving_files import (
 from cluster.config import Identity
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
-from cluster.identity import Credentials, read_cluster_keys, read_credentials, write_cluster_keys, write_credentials
+from cluster.identity import (
+    Credentials,
+    read_cluster_keys,
+    read_credentials,
+    write_credentials,
+    write_scratch_cluster_keys,
+)
 from cluster.local import hints
 from cluster.local.create import ClusterOptions, require_utf8_path
 from cluster.local.hints import trilith_executable
@@ -403,7 +409,7 @@ def _open_backup(
             run = destination.choose_backup_run(None)
             destination.fetch_metadata(run, work / "backup")
             if (keys := destination.cluster_keys_for_run(run)) is not None:
-                write_cluster_keys(key := work / "backup.key", keys)
+                write_scratch_cluster_keys(key := work / "backup.key", keys)
             yield [work / "backup"], destination.chunk_ids(run), key
     else:
         yield [file := Path(text).resolve(strict=True)], (), key_file_for_backup_file(file, given, work)

@@ -22,7 +22,13 @@ from cluster import identity
 from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, TcpAddress, load, parse_address, role_of
 from cluster.disk import Disk, sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, suppress_refused
-from cluster.local.create import ClusterOptions, RestoreSource, initialize_cluster, socket_folder
+from cluster.local.create import (
+    ClusterOptions,
+    RestoreSource,
+    initialize_cluster,
+    master_key_for_new_host,
+    socket_folder,
+)
 from cluster.local.hosts import is_this_host
 from cluster.local.restored import (
     JOINING_FILE,
@@ -36,6 +42,7 @@ from cluster.local.restored import (
 )
 from cluster.local.sections import Document, edit_config
 from cluster.local.setup import HostConfigBackup, decode_host_config_backup
+from cluster.master_key import supplying
 from cluster.ports import format_listen_address, parse_listen_address
 from metaraft.backup.backup_file import read_packed_host_settings
 
@@ -82,10 +89,11 @@ def read_stored_plan(folder: Path, name: str = PLAN_FILE) -> RecoveryPlan | None
 def store_plan_and_keys(folder: Path, plan: RecoveryPlan, cluster_key: Path | None, credentials: Path | None) -> None:
     """Store the key files and the plan beside the rebuilt metadata, so that an interrupted recovery can continue."""
     work = folder / RECOVERY_FOLDER
-    if cluster_key is not None:
-        identity.import_cluster_key(cluster_key, work / _DEFAULT_IDENTITY.cluster_key)
-    if credentials is not None:
-        identity.import_credentials(credentials, work / _DEFAULT_IDENTITY.credentials)
+    with supplying(master_key_for_new_host(plan.shape, cluster_key or credentials)):
+        if cluster_key is not None:
+            identity.import_cluster_key(cluster_key, work / _DEFAULT_IDENTITY.cluster_key)
+        if credentials is not None:
+            identity.import_credentials(credentials, work / _DEFAULT_IDENTITY.credentials)
     Disk().sync_filesystem(work)
     _write_plan(folder, plan)
 

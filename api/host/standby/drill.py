@@ -51,6 +51,7 @@ from cluster.limits import MIB
 from cluster.local.role_logs import reason_in_last_log_line
 from cluster.local.standby import is_standby
 from cluster.local.supervisor import RUN_NAME, role_command
+from cluster.master_key import supplying
 from cluster.ports import free_loopback_ports
 from cluster.process import make_parent_death_hook
 from cluster.text import plural
@@ -101,6 +102,7 @@ def run_drill(config: Config) -> DrillReport:
         progress = _copy_database(files, database := files.drill / "cluster" / "member" / "copy")
         report = run_with_admin(config, partial(_check_rows_and_chunks, database / DATA_FILE))
         report.failures += ["the standby's metadata is damaged"] * progress.is_damaged
+        stack.enter_context(supplying(config.master_key))
         sockets = stack.enter_context(tempfile.TemporaryDirectory(prefix="trilith-drill-"))
         promote_replica(database, copy := _configure_copy(config, files, progress, sockets), disks)
         with _running(copy) as client:
@@ -159,7 +161,7 @@ def _configure_copy(config: Config, files: ReplicaFiles, progress: Progress, soc
     copy = adopt_primary_setup(copy, files, progress)
     private = replace(copy.s3, public_listen="", public_operator=False)
     copy = replace(copy, s3=private, alerts=AlertsConfig(), audit=AuditConfig(), mirror=MirrorConfig(enabled=False))
-    write_file(base / FILE_NAME, dump(copy).encode(), 0o600)
+    write_file(base / FILE_NAME, dump(copy, copy.master_key).encode(), 0o600)
     return load(base / FILE_NAME)
 
 

@@ -48,6 +48,7 @@ from cluster.local.server_layout import (
 )
 from cluster.local.standby import (
     REUSED_FOLDER,
+    SET_ASIDE,
     TOKEN_VARIABLE,
     StandbyRecord,
     read_standby_record,
@@ -55,6 +56,7 @@ from cluster.local.standby import (
 )
 from cluster.local.supervisor import RUN_NAME, acquire_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
+from cluster.master_key import MINIO_VARIABLE, supplied_master_key
 from cluster.mirror_folders import MIRRORS
 from cluster.planner.model import Choices, Drive
 from cluster.planner.plan import plan_first_start
@@ -64,7 +66,6 @@ from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.sources import MetadataSource, find_metadata_sources
 from metaraft.rows.lmdb import DATA_FILE
 
-SET_ASIDE = ".before-standby"
 _UNKNOWN = "so it is not known which changes only this site has"
 
 
@@ -84,6 +85,12 @@ def prepare_standby_folders(
         if any((one / FILE_NAME).exists() for one in folders):
             error.message += f". To start what the folders contain, leave out --standby and {TOKEN_VARIABLE}"
         raise
+    if primary.has_master_key and supplied_master_key() is None:
+        raise Refused(
+            "NoMasterKey",
+            f"a master key protects the primary's drives, and a standby stores the same keys; set {MINIO_VARIABLE} "
+            "here too. The standby may have a key of its own",
+        )
     record = StandbyRecord(token, secrets.token_urlsafe(32), primary.cluster_id)
     for one in folders:
         require_write_permission(one)

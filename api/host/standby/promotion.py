@@ -19,7 +19,7 @@ from cluster.identity import write_cluster_keys
 from cluster.local.public import add_certificate_names, has_own_client_facing_ca
 from cluster.local.server_layout import default_redundancy
 from cluster.local.settings import SHARED_SETTINGS
-from cluster.local.setup import is_inside_cluster_folder
+from cluster.local.setup import is_inside_cluster_folder, write_setup_file
 from cluster.local.standby import StandbyRecord, write_standby_record
 from cluster.ports import own_ipv4_addresses, wildcard_address
 from metaraft.backup.promotion import promote_database
@@ -55,8 +55,7 @@ def adopt_primary_setup(config: Config, files: ReplicaFiles, progress: Progress)
     has_own_tls = bool(config.s3.public_listen or config.api[0].tls_cert)
     for name, content in secrets.files.items():
         if is_inside_cluster_folder(name) and name != CHOICES_FILE and not (has_own_tls and name.startswith("tls/")):
-            (file := Path(config.base, name)).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_file(file, content, 0o600)
+            write_setup_file(Path(config.base), name, content, config.master_key)
     old = secrets.apply_to_config(host.config)
     listen = config.s3.public_listen if has_own_tls else old.s3.public_listen and wildcard_address("")
     if listen and has_own_client_facing_ca(tls := config.path(config.identity.tls)):
@@ -74,7 +73,9 @@ def adopt_primary_setup(config: Config, files: ReplicaFiles, progress: Progress)
         "limits": replace(old.limits, **reserves),
         "alerts": config.alerts if config.alerts.webhook else old.alerts,
     }
-    write_file(file := Path(config.base, FILE_NAME), dump(replace(config, **settings)).encode(), 0o600)
+    write_file(
+        file := Path(config.base, FILE_NAME), dump(replace(config, **settings), config.master_key).encode(), 0o600
+    )
     return load(file)
 
 

@@ -14,6 +14,7 @@ from cluster.errors import Refused
 from cluster.host_files import STANDBY_FILE
 from cluster.identity import Credentials
 from cluster.local.standby import REUSED_FOLDER, decode_standby_record, read_standby_record
+from cluster.master_key import require_master_keys
 from cluster.planner.model import Choices
 lazy from api.host.standby.folders import prepare_standby_folders
 lazy from api.host.standby.promotion import finish_promotion
@@ -45,11 +46,15 @@ def open_server_folders(
 
 
 def _has_token(paths: tuple[Path, ...], token: str) -> bool:
-    """Return whether the folders have become a standby with this token. Tolerates a damaged file or a hanging drive."""
+    """Return whether the folders have become a standby with this token. Tolerates a damaged file or a hanging drive.
+
+    Raises Refused (NoMasterKey) if their token cannot be unwrapped.
+    """
     scans = [(one, one.reading.start(one.scan_without_lock)) for one in map(HostFolder, paths)]
     for seconds, (one, scanning) in product((HANG_TIMEOUT_S, SPIN_UP_TIMEOUT_S), scans):
         scanning.wait(seconds)
         for files in (one.scan.files, one.scan.copy.files if one.scan.copy else {}):
+            require_master_keys(files.get(STANDBY_FILE, b""), one.path / STANDBY_FILE)
             with suppress(Refused):
                 if (record := decode_standby_record(files.get(STANDBY_FILE))) and record.token == token:
                     return not (one.path / REUSED_FOLDER).exists()

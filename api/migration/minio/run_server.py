@@ -80,6 +80,7 @@ from cluster.local.server_layout import (
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.standby import is_standby
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, has_cluster, refuse_minio_data
+from cluster.master_key import MINIO_VARIABLE, VARIABLE, MasterKey, supply_keys_from_files, supplying
 from cluster.planner.model import Choices, Plan
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
@@ -95,6 +96,7 @@ _BITNAMI_DIR = Path("/bitnami/minio")
 volume at this path or at its subfolder `data`."""
 
 
+@supplying(None)
 def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first. With
     `plan`, only return the layout that the server would have.
@@ -260,14 +262,24 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     """Return the setup steps that the environment variables request, to run once the cluster is up. Raises Refused
     (BadConfig) for an invalid value."""
     steps: list[StartupStep] = [partial(store_notification_targets, targets_from_variables(variables))]
-    if master_key := variables.get_secret("KMS_SECRET_KEY") or read_docker_secret("kms_master_key"):
-        name, is_named, _ = master_key.partition(":")
-        if not is_named:
-            raise Refused("BadConfig", "MINIO_KMS_SECRET_KEY must be a name, a colon and 32 bytes in Base64")
+    if name := _supply_master_key(variables):
         steps.append(partial(create_kms_key_like_minio, name))
     if variables.get_bool("KMS_AUTO_ENCRYPTION"):
         steps.append(enable_default_encryption)
     return steps
+
+
+def _supply_master_key(variables: MinioVariables) -> str:
+    """Make MinIO's master key the master key of this process, and return its name, or "" if there is none. Raises
+    Refused (BadConfig) if it is invalid."""
+    text = variables.get_secret("KMS_SECRET_KEY") or read_docker_secret("kms_master_key")
+    name, is_named, _ = text.partition(":")
+    if text and not is_named:
+        raise Refused("BadConfig", f"{MINIO_VARIABLE} must be a name, a colon and 32 bytes in Base64")
+    if text:
+        os.environ[VARIABLE] = MasterKey.parse(text, MINIO_VARIABLE).text
+    supply_keys_from_files()
+    return name
 
 
 def _preview_layout(

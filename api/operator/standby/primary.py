@@ -40,6 +40,7 @@ from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.identity import read_cluster_keys
 from cluster.limits import MIB
+from cluster.local.key_wrapping import master_key_id
 from cluster.local.settings import SHARED_SETTINGS
 from cluster.local.setup import Secrets, decode_host_config_backup, encode_host_config_backup, host_config_files_version
 from metaraft.protocol.calls import MetaCalls
@@ -85,7 +86,8 @@ class StandbyCalls:
         authenticate_standby(found.standbys, credential, is_token=isinstance(call, Hello | Enroll))
         match call:
             case Hello():
-                return PrimaryIdentity(self._config.cluster_id, found.predecessor)
+                key_id = await trio.to_thread.run_sync(master_key_id, self._config)
+                return PrimaryIdentity(self._config.cluster_id, found.predecessor, has_master_key=bool(key_id))
             case Enroll(digest, recipient):
                 request.notes.operation = "EnrollStandby"
                 return await self._meta.commit(EnrollStandby(standby.name, standby.digest, digest, recipient))

@@ -79,6 +79,7 @@ class FetchedChunk(msgspec.Struct, frozen=True, array_like=True):
 class PrimaryIdentity(msgspec.Struct, frozen=True):
     cluster_id: str
     predecessor: Predecessor | None
+    has_master_key: bool = False
 
 
 class Setup(msgspec.Struct, frozen=True):

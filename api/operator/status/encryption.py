@@ -11,6 +11,9 @@ from api.core.kms.registry import read_named_keys
 from api.operator.schema import EncryptionFacts
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
+from cluster.config import Config
+from cluster.local.key_wrapping import is_wrapping_pending, master_key_id
+from cluster.master_key import WRAPPING_LEVEL
 from cluster.text import plural
 from cluster.volumes import volume_of_folder
 from cluster.work_folder import is_work_folder
@@ -37,6 +40,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Report the named encryption keys, and which of them this process cannot use."""
     found, file = await read_named_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
+    master_id, is_pending = await trio.to_thread.run_sync(_read_wrapping, survey.config)
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of_folder, file)).drive if keys else ""
     drives = {
@@ -52,7 +56,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         outdated=sum(one.outdated_key_use_count for one in found),
         unreadable=unreadable,
         problems=states.problems,
-        cluster_key_on_data_drive=is_in_each_folder or (bool(drive) and drive in drives),
+        cluster_key_on_data_drive=not master_id and (is_in_each_folder or (bool(drive) and drive in drives)),
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
@@ -62,7 +66,16 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault_status(states, report)
     _report_summary_and_advice(facts, report)
+    if master_id:
+        report.add("fact", f"the master key {master_id} wraps this host's keys, and each start needs it")
+    elif is_pending:
+        text = f"the master key protects the drives only from level {WRAPPING_LEVEL} on, and each start needs it then"
+        report.add("advice", text, "level", "--raise", str(WRAPPING_LEVEL))
     report.add_metrics(_ENCRYPTION, [facts])
+
+
+def _read_wrapping(config: Config) -> tuple[str, bool]:
+    return master_key_id(config), is_wrapping_pending(config)
 
 
 def _report_vault_status(states: NamedKeyHealth, report: SectionReport) -> None:
@@ -80,7 +93,7 @@ def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) ->
         counts = f"{plural(facts.keys, 'key')}{disabled} for {plural(facts.encrypted, 'object')}{outdated}"
         report.add("fact", f"encryption: {counts}; they are lost without cluster.key, so keep a copy of that file")
     if facts.cluster_key_on_data_drive:
-        text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: see docs/encryption.md"
+        text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: set a master key"
         report.add("advice", text)
     if facts.unreadable:
         report.add("advice", f"the encryption key of {plural(facts.unreadable, 'object')} was removed", "check")

@@ -20,6 +20,7 @@ from cluster.local.hints import other_cluster_advice, replace_host_command, stat
 from cluster.local.hosts import pending_address_change
 from cluster.local.listed_hosts import LISTED_VARIABLE, read_hosts
 from cluster.local.restored import JOINING_FILE
+from cluster.master_key import read_secret_file
 from cluster.volumes import Capacity
 
 type _CapacityOf = Callable[[list[bytes]], Capacity]
@@ -134,7 +135,7 @@ def _host_down_remedy(host: HostFacts, how: str = "") -> str:
 def host_address_while_joining(config: Config) -> str:
     """Return the address of this host while it is joining the cluster, and otherwise the empty string."""
     with suppress(OSError, KeyError, *UNDECODABLE):
-        return str(msgspec.json.decode(Path(config.base, JOINING_FILE).read_bytes())["address"])
+        return str(msgspec.json.decode(read_secret_file(Path(config.base, JOINING_FILE)))["address"])
     return ""
 
 

@@ -17,9 +17,11 @@ lazy from cryptography.hazmat.primitives.asymmetric import x25519
 lazy from cryptography.hazmat.primitives.ciphers import aead
 lazy from cryptography.hazmat.primitives.kdf import hkdf
 
+from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Corrupt, Refused
 from cluster.limits import SHARED_BYTES_MAX
+from cluster.master_key import master_key_for, read_secret_file, wrap_content
 from cluster.node_keys.registry import public_bytes
 from metaraft.protocol.node_keys import SharedFiles
 
@@ -32,16 +34,17 @@ _NONCE = bytes(12)  # a fixed nonce is safe, because each key encrypts only one 
 class Recipient:
     """This host's private key for decrypting the shared files.
 
-    The constructor creates the key file if it is missing. It blocks, and raises OSError, or Refused (BadKeys) if the
-    file is corrupt.
+    The constructor creates the key file if it is missing, wrapped like the keys of `host`. It blocks, and raises
+    OSError, Refused (NoMasterKey), or Refused (BadKeys) if the file is corrupt.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, host: Config | None = None) -> None:
         file = folder / KEY_FILE
         if not file.exists():
-            write_file(file, os.urandom(_KEY_BYTES), 0o600)
+            key = host.master_key if host else master_key_for(file)
+            write_file(file, wrap_content(os.urandom(_KEY_BYTES), key), 0o600)
         try:
-            self._key = x25519.X25519PrivateKey.from_private_bytes(file.read_bytes())
+            self._key = x25519.X25519PrivateKey.from_private_bytes(read_secret_file(file))
         except ValueError:
             raise Refused("BadKeys", f"{file} is corrupt; delete it, and this host creates a new one") from None
         self.public = public_bytes(self._key.public_key())

@@ -20,6 +20,7 @@ from cluster.local.address import apply_address_change, find_local_address_and_n
 from cluster.local.hosts import AddressChange
 from cluster.local.public import is_installed_certificate_renewal, renew_certificate_if_due
 from cluster.local.settings import change_settings, setting_value, use_public_certificate
+from cluster.master_key import read_secret_file, wrap_content
 from cluster.sealing import ClusterKeys, key_id
 
 CERTIFICATE_USE = "choice of the certificate"
@@ -49,7 +50,7 @@ def read_shared_item(config: Config, name: str) -> bytes:
     """Return this host's current content of a shared item, which is a setting or a group of files. Raises OSError."""
     if name.startswith(SETTING_PREFIX):
         return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING_PREFIX)))
-    return encode_contents([file.read_bytes() if file.exists() else None for file in shared_item_files(config, name)])
+    return encode_contents([*map(_read_item_file, shared_item_files(config, name))])
 
 
 def item_has_content(config: Config, name: str, content: bytes) -> bool:
@@ -100,15 +101,25 @@ def _apply_address_change(config: Config, change: AddressChange) -> None:
             mark_processes_outdated(config, after)
 
 
+def _read_item_file(file: Path) -> bytes | None:
+    if not file.exists():
+        return None
+    with suppress(ValueError):
+        return read_secret_file(file)
+    return file.read_bytes()  # a damaged file differs from the shared item
+
+
 def _write_item_files(config: Config, name: str, contents: Contents) -> None:
+    is_wrapped = any(one.is_wrapped for one in HOST_FILES if one.shared_as == name)
     for file, content in zip(shared_item_files(config, name), contents, strict=True):
         if content is None:
             file.unlink(missing_ok=True)
-        elif not file.exists() or file.read_bytes() != content:
+        elif _read_item_file(file) != content:
             if name == CLUSTER_KEY:
                 back_up_cluster_key(file, ClusterKeys.decode(content.decode()).all)
             file.parent.mkdir(mode=0o700, exist_ok=True)
-            write_file(file, content, 0o644 if file.suffix == ".pem" else 0o600)
+            stored = wrap_content(content, config.master_key if is_wrapped else None)
+            write_file(file, stored, 0o644 if file.suffix == ".pem" else 0o600)
 
 
 def back_up_cluster_key(file: Path, wanted: Collection[bytes] = ()) -> None:
@@ -117,4 +128,4 @@ def back_up_cluster_key(file: Path, wanted: Collection[bytes] = ()) -> None:
     with suppress(Refused):  # the file has no valid key, so there is nothing to back up
         existing = read_cluster_keys(file)
         if existing.current not in wanted:
-            write_file(file.with_name(f"{file.name}.{key_id(existing.current).hex()}"), existing.encode(), 0o600)
+            write_file(file.with_name(f"{file.name}.{key_id(existing.current).hex()}"), file.read_bytes(), 0o600)

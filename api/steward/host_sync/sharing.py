@@ -14,8 +14,8 @@ shares it.
 import math
 import os
 import time
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -33,11 +33,11 @@ from api.steward.host_sync.items import (
 from api.steward.host_sync.registration import COMMIT_ATTEMPTS, SyncState, read_sync_state
 from api.steward.host_sync.restarts import needs_restart
 from cluster.config import Config
-from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import BACKUP_PASSWORD, CA_KEY, CLUSTER_KEY
-from cluster.linux import fcntl
 from cluster.local import public
+from cluster.local.key_files import lock_shared_files
+from cluster.master_key import read_secret_file, write_secret_file
 from cluster.node_keys.host_keys import reload_config
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -66,14 +66,6 @@ class _AppliedItems(msgspec.Struct, frozen=True):
     digests: dict[str, str] = {}
 
 
-@contextmanager
-def _lock_shared_files(config: Config) -> Iterator[None]:
-    """Hold the lock that prevents other processes of this host from changing the shared files."""
-    with open(Path(config.base, f"{APPLIED_FILE}.lock"), "a") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
 def own_decryption_key(config: Config) -> Recipient:
     """Return the key with which this host decrypts the shared files.
 
@@ -83,9 +75,9 @@ def own_decryption_key(config: Config) -> Recipient:
     Blocks; call it in a thread. Raises OSError and Refused (BadKeys).
     """
     beside = config.path(config.identity.cluster_key).parent
-    with _lock_shared_files(config):
+    with lock_shared_files(config):
         is_usable = (beside / KEY_FILE).exists() or os.access(beside, os.W_OK)
-        return Recipient(beside if is_usable else config.path(config.identity.tls))
+        return Recipient(beside if is_usable else config.path(config.identity.tls), config)
 
 
 def decrypt_shared_items(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
@@ -140,7 +132,7 @@ def apply_locally_and_share_later(config: Config, changes: Mapping[str, bytes]) 
 
     Blocks; call it in a thread. Raises the errors of `write_shared_items`.
     """
-    with _lock_shared_files(config):
+    with lock_shared_files(config):
         write_shared_items(config, changes)
         record = _read_applied_versions(config)
         record.deferred.update({name: b"" if shared_item_files(config, name) else changes[name] for name in changes})
@@ -181,7 +173,7 @@ def forget_applied_versions(config: Config, names: Collection[str]) -> None:
 
     Blocks; call it in a thread. Raises OSError.
     """
-    with _lock_shared_files(config):
+    with lock_shared_files(config):
         record = _read_applied_versions(config)
         if CLUSTER_KEY in names and (file := shared_item_files(config, CLUSTER_KEY)[0]).exists():
             back_up_cluster_key(file)
@@ -197,7 +189,7 @@ def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient)
     Blocks; call it in a thread. Raises OSError, Corrupt (BadSeal) and Refused (BadConfig).
     """
     items, problems = recipient.open(files) or {}, []
-    with _lock_shared_files(config):
+    with lock_shared_files(config):
         record = _read_applied_versions(config)
         applied = record.versions
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
@@ -241,7 +233,7 @@ async def renew_certificate(config: Config) -> None:
     """Renew this host's certificate for clients if that is due."""
 
     def renew() -> None:
-        with _lock_shared_files(config):
+        with lock_shared_files(config):
             public.renew_certificate_if_due(folder)
 
     if ((folder := config.path(config.identity.tls)) / public.CA_KEY).exists():
@@ -274,7 +266,7 @@ def _digest(content: bytes) -> str:
 
 def _read_applied_versions(config: Config) -> _AppliedItems:
     with suppress(FileNotFoundError, *UNDECODABLE):
-        found = msgspec.json.decode(Path(config.base, APPLIED_FILE).read_bytes(), type=_AppliedItems)
+        found = msgspec.json.decode(read_secret_file(Path(config.base, APPLIED_FILE)), type=_AppliedItems)
         if found.cluster_id == config.cluster_id:
             return found
     return _AppliedItems(config.cluster_id)
@@ -282,4 +274,4 @@ def _read_applied_versions(config: Config) -> _AppliedItems:
 
 def _write_applied_versions(config: Config, record: _AppliedItems) -> None:
     # Readable only by the owner, because a setting may be a password.
-    write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)
+    write_secret_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record))

@@ -109,7 +109,8 @@ WITHOUT_JSON = {
         metrics dashboard, metrics scrape-config""",
     "only acts, and its exit code is the result": """init, down, login, profile remove, profile use, key rotate-root,
         class add, class set, class remove, backup password, backup unschedule, settings set, settings remove,
-        certificate set, certificate renew, alert test, cluster-key add, cluster-key remove, cluster-key rotate,
+        certificate set, certificate renew, alert test, cluster-key add, cluster-key remove, cluster-key unwrap,
+        cluster-key rotate,
         process restart, process stop, process start, process cert, member add, member remove, member move-leader,
         member replace, member prepare""",
 }

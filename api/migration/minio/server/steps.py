@@ -79,12 +79,6 @@ def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
     except Refused as error:  # the name is invalid in Trilith
         print_message(f"warning: the encryption key named in MINIO_KMS_SECRET_KEY was not created: {error.message}")
-    if config.path(config.identity.cluster_key).is_relative_to(config.base):
-        print_message(
-            "warning: Trilith uses only the key's name from MINIO_KMS_SECRET_KEY. Anybody who obtains a drive can "
-            f"decrypt its data with {config.display_path(config.identity.cluster_key)}; move that file off the drives, "
-            "and set identity.cluster_key to its new path"
-        )
 
 
 def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:

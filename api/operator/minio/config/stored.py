@@ -9,10 +9,10 @@ import msgspec
 
 from api.operator.minio.config.variables import MinioVariables
 from cluster.config import Config
-from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.host_files import MINIO_CONFIG_FILE
 from cluster.identity import file_version
+from cluster.master_key import read_secret_file, write_secret_file
 from cluster.text import decode_json
 
 _START_VARIABLE = "TRILITH_SERVER_START"
@@ -49,7 +49,7 @@ def read_stored_variables(config: Config) -> dict[str, str]:
     """Read the variables that were set with `mc admin config`. Blocks. Raises OSError, and Refused (BadConfig) if
     damaged."""
     try:
-        return decode_json(Path(config.base, MINIO_CONFIG_FILE).read_bytes(), dict[str, str])
+        return decode_json(read_secret_file(Path(config.base, MINIO_CONFIG_FILE)), dict[str, str])
     except FileNotFoundError:
         return {}
     except ValueError as error:
@@ -58,4 +58,4 @@ def read_stored_variables(config: Config) -> dict[str, str]:
 
 def write_stored_variables(config: Config, variables: Mapping[str, str]) -> None:
     """Replace the variables stored by `mc admin config`. Only for a stopped cluster on one machine. Raises OSError."""
-    write_file(Path(config.base, MINIO_CONFIG_FILE), msgspec.json.encode(variables), 0o600)
+    write_secret_file(Path(config.base, MINIO_CONFIG_FILE), msgspec.json.encode(variables))
