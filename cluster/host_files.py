@@ -27,6 +27,8 @@ APPLIED_VARIABLES_FILE = "variables.applied"
 
 Every release writes it for `trilith server` and never otherwise, so it also identifies a server's folder.
 """
+VARIABLE_EFFECTS_FILE = "variables.effects"
+"""The file that records what else those variables have set up (`api.migration.minio.server.effects`)."""
 FIRST_LAYOUT_FILE = "layout.first"
 """The file that records whether `trilith server` created the cluster (`cluster.local.first_layout`)."""
 
@@ -94,6 +96,7 @@ HOST_FILES = (
     HostFile(STANDBY_FILE, is_needed=True),
     HostFile("joining.json", is_wrapped=True),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
+    HostFile(VARIABLE_EFFECTS_FILE, is_wrapped=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile(CHANGES_FILE, is_set_aside=True),

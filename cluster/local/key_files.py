@@ -178,7 +178,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
         write_file(accepted, wrap_content(msgspec.json.encode([*others.values()]), master_key_for(file)), 0o600)
         spread()
         if config.is_server:  # record the replaced secret, because the server's environment may still contain it
-            retired = sorted({*_read_retired_secret_hashes(config), _hash_secret(current.secret_key)})
+            retired = sorted({*_read_retired_secret_hashes(config), hash_root_secret(current.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(current, secret_key=secret))
         spread()
@@ -191,7 +191,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
 def is_retired_secret(config: Config, secret: str) -> bool:
     """Return whether `replace_root_secret` has ever replaced this secret. Raises OSError if the record is
     unreadable."""
-    return bool(retired := _read_retired_secret_hashes(config)) and _hash_secret(secret) in retired
+    return bool(retired := _read_retired_secret_hashes(config)) and hash_root_secret(secret) in retired
 
 
 def _read_retired_secret_hashes(config: Config) -> list[str]:
@@ -199,7 +199,7 @@ def _read_retired_secret_hashes(config: Config) -> list[str]:
     return file.read_text("latin-1").split() if file.exists() else []
 
 
-def _hash_secret(secret: str) -> str:
+def hash_root_secret(secret: str) -> str:
     """Return the hash under which a retired secret is recorded.
 
     The hash is deliberately slow, because people reuse passwords. The salt is not the cluster id, because a restored

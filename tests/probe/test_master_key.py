@@ -100,6 +100,18 @@ def test_a_recovery_needs_the_key_and_keeps_the_wrapping(folder):
         assert http.s3("GET", "/files/a").body == BODY
 
 
+@pytest.mark.parametrize("key", [None, SECOND], ids=["no master key", "another one"])
+def test_a_backup_opens_with_its_password_alone(folder, key):
+    with server(data := folder / "data", **SIGN_IN) as http:
+        put_encrypted(http, data)
+        trilith("backup", "add", folder / "backup", "--dir", data)
+    given = ROOT | (minio_variable(key) if key else {})
+    trilith("backup", "restore", folder / "backup", "--server", new := folder / "new", env=given)
+    assert bool(files_with([FIRST, SECOND, *PASSWORDS, *cluster_keys(data, FIRST)], folder)) == (key is None)
+    with server(new, key=key, ready="API: ") as http:
+        assert http.s3("GET", "/files/a").body == BODY
+
+
 def test_a_standby_needs_a_master_key_and_may_have_its_own(folder):
     first, second = folder / "first", folder / "second"
     with server(first, **SIGN_IN) as http:

@@ -172,6 +172,28 @@ def test_targets_follow_their_variables(folder):
         }
 
 
+def test_access_and_events_end_with_their_variables(folder):
+    def anonymous(http):
+        block_until((folder / ENDPOINTS_FILE).exists)
+        return [http(method, "/open/k", b"", key=False).status != 403 for method in ("GET", "PUT")]
+
+    url = f"http://127.0.0.1:{free_loopback_ports(1)[0]}"
+    hook = {"NOTIFY_WEBHOOK_ENABLE_APP": "on", "NOTIFY_WEBHOOK_ENDPOINT_APP": url}
+    with server(folder, DEFAULT_BUCKETS="open:public", **hook) as http:
+        assert anonymous(http) == [True, True]
+        command(folder, "notification", "add", "open", "APP")
+    root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "first-secret", "MINIO_DEFAULT_BUCKETS": "open:public"}
+    assert "target remove APP --force" in trilith("server", folder, "--address=127.0.0.1:0", env=root, code=1)
+    with server(folder, DEFAULT_BUCKETS="open:download", **hook) as http:
+        assert anonymous(http) == [True, False]
+        assert http.s3("PUT", "/open?notification=", b"<NotificationConfiguration/>").status == 200
+    with server(folder) as http:
+        assert anonymous(http) == [False, False]
+        assert not json.loads(command(folder, "target", "list", "--json"))["targets"]
+    with server(folder, DEFAULT_BUCKETS="open:download") as http:
+        assert anonymous(http) == [True, False]
+
+
 def test_a_folder_of_certificates_turns_on_https(folder, tmp_path):
     replace_ca_and_certificate(tmp_path, ["localhost"])
     (tmp_path / CERTIFICATE).rename(tmp_path / "public.crt")

@@ -50,6 +50,7 @@ from api.migration.minio.server.steps import (
     create_kms_key_like_minio,
     enable_default_encryption,
     make_buckets,
+    remove_targets_without_variables,
     store_notification_targets,
 )
 from api.operator.minio.config.guards import (
@@ -261,7 +262,11 @@ def _find_tls_files(folder: Path | None, variables: MinioVariables) -> tuple[str
 def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     """Return the setup steps that the environment variables request, to run once the cluster is up. Raises Refused
     (BadConfig) for an invalid value."""
-    steps: list[StartupStep] = [partial(store_notification_targets, targets_from_variables(variables))]
+    targets = targets_from_variables(variables)
+    steps: list[StartupStep] = [
+        partial(remove_targets_without_variables, targets),
+        partial(store_notification_targets, targets),
+    ]
     if name := _supply_master_key(variables):
         steps.append(partial(create_kms_key_like_minio, name))
     if variables.get_bool("KMS_AUTO_ENCRYPTION"):

@@ -1,5 +1,6 @@
 """Creates the buckets that `trilith server` is asked to create at startup, and sets their anonymous access."""
 
+import json
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -56,6 +57,28 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
         client.send_json(
             "PUT", f"{bucket_path(name)}/policy", {"Version": "2012-10-17", "Statement": statements}
         ).body()
+    return True
+
+
+def change_anonymous_mode(client: Client, name: str, before: str, after: str) -> bool:
+    """Replace a bucket's anonymous access mode, and return whether its policy still had the mode `before`. Raises
+    TrilithError if a request fails."""
+    path, policy = f"{bucket_path(name)}/policy", dict[str, Any](Version="2012-10-17", Statement=[])
+    try:
+        policy = json.loads(client.call("GET", path).body())
+    except Refused as error:
+        if error.code == "NoSuchBucket":
+            return False
+        if error.code != "NoSuchBucketPolicy":
+            raise
+    found = [policy["Statement"]] if isinstance(policy["Statement"], dict) else policy["Statement"]
+    old = _anonymous_mode_statements(name, "", before)
+    if old and not any(one in found for one in old):
+        return False
+    if statements := [one for one in found if one not in old] + _anonymous_mode_statements(name, "", after):
+        client.send_json("PUT", path, policy | {"Statement": statements}).body()
+    elif found:
+        client.call("DELETE", path).body()
     return True
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from api.client.value_warnings import has_unexpanded_variable
 from api.host.first_start import read_root_key, validate_root_key
+from api.migration.minio.server.effects import read_effects, record_effects
 from api.operator.minio.config.variables import MinioVariables, read_docker_secret
 from cluster.config import Config
 from cluster.disk import write_file
@@ -14,7 +15,7 @@ from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.local.hosts import is_reachable_by_other_hosts
-from cluster.local.key_files import accepted_secrets_file, is_retired_secret
+from cluster.local.key_files import accepted_secrets_file, hash_root_secret, is_retired_secret
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
@@ -48,7 +49,7 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
     """Make `key` the only root key of a stopped single-machine cluster, and yield the messages to print.
 
     If the access key changes, root keeps its account. A password that `trilith key rotate-root` has replaced is not
-    used again.
+    used again. Raises Refused (NoKeys) if the password has changed on one of several hosts, where it cannot apply.
     """
     current = read_credentials(file := config.path(config.identity.credentials))
     if has_unexpanded_variable(secret := key.secret_key):
@@ -60,6 +61,8 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
             "MINIO_ROOT_PASSWORD to the secret that `trilith key show-root` prints, or to a new password"
         )
     wanted = Credentials(key.access_key, secret, "" if key.access_key == current.account_id else current.account_id)
+    if is_reachable_by_other_hosts(config):
+        _refuse_new_password(config, secret, current)
     if wanted != current and is_reachable_by_other_hosts(config):
         yield (
             "the given root key is ignored, because all hosts share the same root key; to change it, "
@@ -69,6 +72,18 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
         accepted_secrets_file(config).unlink(missing_ok=True)
         write_credentials(file, wanted)
         yield "the root key has changed; the previous key is rejected from now on"
+
+
+def _refuse_new_password(config: Config, given: str, current: Credentials) -> None:
+    """Check that the password is the cluster's, or the one of the last start, which a rotation may have outdated."""
+    hashed = hash_root_secret(given)
+    if given != current.secret_key and read_effects(config).password_hash not in ("", hashed):
+        raise Refused(
+            "NoKeys",
+            "a variable cannot change the root password, because all hosts share it. Start with the previous password "
+            "or with none, and then run `trilith key rotate-root --secret-key-file FILE --revoke`",
+        )
+    record_effects(config, password_hash=hashed)
 
 
 def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:

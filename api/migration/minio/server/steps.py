@@ -2,7 +2,7 @@
 (`api.host.foreground.StartupStep`)."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
@@ -11,8 +11,11 @@ from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.terminal import print_message
-from api.migration.minio.server.buckets import make_bucket
-from api.operator.minio.config.targets import TargetFields
+from api.migration.minio.server.buckets import ANONYMOUS_MODES, change_anonymous_mode, make_bucket
+from api.migration.minio.server.effects import read_effects, record_effects
+from api.operator.minio.config.stored import read_stored_variables
+from api.operator.minio.config.targets import TargetFields, targets_from_variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import read_credentials
@@ -57,13 +60,43 @@ def store_notification_targets(targets: dict[str, TargetFields], config: Config,
                 raise Refused(error.code, message) from error
 
 
+def remove_targets_without_variables(targets: Collection[str], config: Config, endpoints: Endpoints) -> None:
+    """Remove the targets that the variables of an earlier start have created, except for `targets` and those of
+    `mc admin config`. Raises Refused (TargetInUse) if a bucket still sends events to one."""
+    gone = {*read_effects(config).targets} - {*targets}
+    for name in gone - targets_from_variables(MinioVariables(read_stored_variables(config))).keys() if gone else ():
+        try:
+            with Client(local_root_connection_settings(config, endpoints.operator)) as client:
+                client.call("DELETE", f"/targets/{quote(name, safe='')}").body()
+        except Refused as error:
+            if error.code == "TargetInUse":
+                raise Refused(
+                    error.code,
+                    f"the MINIO_NOTIFY_ variables of {name} are gone, but buckets still send events there. Start with "
+                    f"those variables, run `trilith target remove {name} --force`, and then start without them",
+                ) from error
+            if error.code != "NoSuchTarget":
+                raise
+    record_effects(config, targets=tuple(sorted(targets)))
+
+
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
     """Create the buckets in `modes`, and a bucket for each of the empty `folders`. The folders are then removed, so
-    that a deleted bucket is not recreated at the next start."""
+    that a deleted bucket is not recreated at the next start.
+
+    A bucket that `modes` has opened at an earlier start follows a change of its mode.
+    """
+    opened = read_effects(config).modes
     with Client(local_root_connection_settings(config, endpoints.object)) as client:
         for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
             if make_bucket(client, name, mode):
                 print_message(f"created the bucket {name}")
+                opened.pop(name, None)
+        for name, before in opened.items():
+            if (mode := modes.get(name, "none")) != before and change_anonymous_mode(client, name, before, mode):
+                print_message(f"the anonymous access to {name} is now {mode}, as in MINIO_DEFAULT_BUCKETS")
+    known = {*opened, *(name for name, mode in modes.items() if ANONYMOUS_MODES[mode])}
+    record_effects(config, modes={name: modes.get(name, "none") for name in sorted(known)})
     for folder in {*folders} - {config.path(config.audit.directory)}:
         with suppress(OSError):  # a mount point cannot be removed
             folder.rmdir()

@@ -199,6 +199,17 @@ def test_no_variable_undoes_a_rotation():
     assert root() == Credentials("shop", "a-new-secret")
 
 
+def test_a_new_password_that_cannot_apply_to_all_hosts_is_refused(monkeypatch):
+    run(ROOT_USER="shop", ROOT_PASSWORD="leaked-secret")
+    monkeypatch.setattr(command.settings, "is_reachable_by_other_hosts", lambda _config: True)
+    run(ROOT_USER="shop", ROOT_PASSWORD="leaked-secret")
+    said = run(ROOT_USER="shop", ROOT_PASSWORD="a-new-secret", code=CommandExit.UNAUTHORISED)
+    assert "trilith key rotate-root" in said
+    run("key rotate-root --dir d")
+    assert "is ignored" in run(ROOT_USER="shop", ROOT_PASSWORD="leaked-secret")
+    assert "is ignored" not in run(ROOT_USER="shop", ROOT_PASSWORD=root().secret_key)
+
+
 def test_values_are_read_as_minio_reads_them():
     image = {"ROOT_USER_FILE": "access_key", "KMS_SECRET_KEY_FILE": "kms_master_key", "CONFIG_ENV_FILE": "config.env"}
     run(**image, DOMAIN="localhost:9000,https://S3.Example.com/", SITE_REGION="Home_Lab")
