@@ -20,7 +20,7 @@ type StatusJson = dict[str, Any]
 _UNREGISTERED_MESSAGE = "the cluster is not ready for objects yet"
 HOSTS_JOINING_MESSAGE = "not all hosts have joined yet; `trilith status` lists them"
 _FORK_MARKER = "has run on its own"
-_UNWRITABLE_CODES = ("DriveReadOnly", "DriveHangs")
+_UNWRITABLE_CODES = ("DriveReadOnly", "DriveHangs", "MirrorUnavailable")
 # Writing a mirror (backup copy) of a metadata database of this size takes a few seconds.
 _SMALL_DATABASE_BYTES = 32 * MIB
 _UNUSABLE_DISK_STATES = ("failed", "read_only", "new_disk")

@@ -415,6 +415,10 @@ class Supervisor:
             child.paused, child.is_drive_failed, child.start_requested = True, True, trio.Event()
             await self._stop_child(child)
 
+    async def end_process(self, child: SupervisedNode) -> None:
+        """End a child's current process. The child is restarted as after any other exit."""
+        await self._stop_child(child)
+
     async def _supervise_node(self, child: SupervisedNode) -> None:
         try:
             async with child.log.forwarding_output_to_file(

@@ -111,6 +111,12 @@ class Server:
     buckets: tuple[BucketUsage, ...] = ()
     limits: Limits = field(default_factory=Limits)
 
+    @property
+    def is_pair(self) -> bool:
+        """Whether two drives both have all objects, and a single member with its mirror (`metaraft.mirror.pair`)."""
+        has_objects = len(self.drives) == 2 and all(one.has_objects for one in self.drives)
+        return has_objects and self.default.parity > 0 and sum(one.members for one in self.drives) == 1
+
     def is_ssd(self, drive: Drive) -> bool:
         """Return whether a drive is an SSD beside HDDs, or is the metadata drive that the owner has named."""
         if any(one.folder == self.choices.metadata_drive for one in self.drives):

@@ -9,6 +9,7 @@ The **protection** of a layout is the number of drives whose loss its objects su
 * A new server is planned as if its drives were added one by one, the largest first.
 * An SSD beside HDDs gets a member, but never a majority of them unless another SSD has one too. It gets objects only if
   they raise the protection or add noticeable space.
+* Two drives that both have all objects get a single member, whose mirror can replace it (`metaraft.mirror.pair`).
 * A removal keeps the protection as far as the number of remaining drives allows.
 * A scheme that the owner has chosen stays, for new buckets and for each existing bucket.
 * Data is moved or converted only if the result fits on each drive, with `_REWRITE_MARGIN` for the replaced files.
@@ -103,7 +104,8 @@ def plan_improvement(server: Server) -> Plan:
 
 
 def is_noticeably_better(plan: Plan) -> bool:
-    """Return whether a plan raises the protection, adds noticeable space, or puts more metadata on SSDs."""
+    """Return whether a plan raises the protection, adds noticeable space, puts more metadata on SSDs, or makes a
+    recovery needless."""
     before, after = plan.before, plan.after
 
     def ssd_members(server: Server) -> int:
@@ -114,6 +116,7 @@ def is_noticeably_better(plan: Plan) -> bool:
         or usable_bytes_of_server(after) > _NOTICEABLE * usable_bytes_of_server(before)
         or bool(plan.converted_buckets)
         or ssd_members(after) > ssd_members(before)
+        or after.is_pair > before.is_pair
     )
 
 
@@ -339,7 +342,7 @@ def _folders_with_objects(server: Server) -> frozenset[str]:
 
 
 def _plan_with_option(server: Server, option: _Option, which: _Conversion) -> Plan:
-    members, default = _member_folders(server), option.scheme
+    members, default = _member_folders(server, option), option.scheme
     drives = tuple(
         replace(one, has_objects=one.folder in option.folders, members=members.count(one.folder))
         for one in server.drives
@@ -362,11 +365,15 @@ def _plan_with_option(server: Server, option: _Option, which: _Conversion) -> Pl
     return Plan(server, replace(after, buckets=buckets), replaced)
 
 
-def _member_folders(server: Server) -> list[str]:
+def _member_folders(server: Server, option: _Option) -> list[str]:
     """Return the folder of each member. A member moves only to reach an SSD, or a drive of its own."""
     able = [one for one in server.drives if one.members or (one.works and has_space_for_member(server, one))]
     able = able or [one for one in server.drives if one.works]
     current = [one.folder for one in server.drives for _ in range(one.members)]
+    is_pair = len(server.drives) == len(option.folders) == len(able) == 2 and option.scheme.parity > 0
+    ssds = [one for one in able if server.is_ssd(one) and one.works and one.members <= 1]
+    if is_pair and len(ssds) == 1 and len(current) <= MEMBERS:
+        return [ssds[0].folder]
     # The owner has added members, or too few drives are left to spread them.
     if len(current) > MEMBERS + 1 or len(current) >= MEMBERS > len(able):
         return current

@@ -42,7 +42,9 @@ def describe_protection(server: Server) -> str:
             text = "the system does not show whether the folders share a drive, so objects may not survive its loss"
     else:
         text = f"objects survive the loss of any {plural(losses, 'drive') if losses > 1 else 'one drive'}"
-        if risk := describe_metadata_risk(members, sum(members), losses):
+        if server.is_pair:
+            text += "; writes stop while a drive is missing"
+        elif risk := describe_metadata_risk(members, sum(members), losses):
             text += f", but {risk}"
         if has_quorum and len(worst) > 2:
             text += "; the server keeps serving without any one drive"
@@ -109,6 +111,8 @@ def describe_gain(plan: Plan) -> str:
         new.members > old.members for old, new in zip(before.drives, after.drives, strict=True) if after.is_ssd(new)
     ):
         gains.append("metadata is read from an SSD")
+    if after.is_pair > before.is_pair:
+        gains.append("neither drive's loss needs a recovery")
     return "; ".join(gains)
 
 

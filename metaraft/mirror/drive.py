@@ -14,7 +14,7 @@ import trio
 from cluster.backoff import Backoff
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
-from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S
+from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S, MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
 from cluster.volumes import volume_of_folder
 
@@ -51,6 +51,8 @@ class MirrorDrive:
         self.last_scan: MirrorDriveScan | None = None
         self.problem = ""
         self.failures = 0
+        self.is_full = False
+        """Whether the last failure was for lack of space."""
         self._cluster_id = cluster_id
         self._retry_at = -math.inf
         self._deadlines: dict[object, float] = {}  # deadlines of the accesses that are running in threads
@@ -70,9 +72,14 @@ class MirrorDrive:
         self.failures += 1
         self.problem = error_message(error)
         wait_s = BACKOFF.delay_after_failures(self.failures)
-        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
+        self.is_full = isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS
+        if self.is_full:
             wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
         self._retry_at = trio.current_time() + max(wait_s, wasted_s)
+
+    def end_backoff(self) -> None:
+        """Allow the next attempt now, because the drive has just accepted a write."""
+        self._retry_at = -math.inf
 
     async def rescan(self) -> None:
         def read() -> tuple[Path, str, str, MirrorDriveScan]:
@@ -122,7 +129,10 @@ def device_id_of(folder: Path) -> str:
 
 
 def write_durably_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
-    """Write `data` durably at `offset`, and drop it from the page cache, which the database needs. Blocks.
+    """Write `data` durably at `offset`. Blocks.
+
+    The file is dropped from the page cache, which the database needs, after each MiB. If that happened at each write,
+    the next write would first have to read its page from the drive.
 
     Raises OSError if the write fails, or if `appends` is set and `offset` is not the end of the file.
     """
@@ -133,6 +143,7 @@ def write_durably_at(file: Path, offset: int, data: bytes, *, appends: bool = Tr
             raise OSError(f"{file} has {size} bytes, but {offset} were expected")
         write_all(disk, fd, data, offset)
         disk.fdatasync(fd)
-        disk.drop_cache(fd)
+        if offset // MIB != (offset + len(data)) // MIB:
+            disk.drop_cache(fd)
     finally:
         disk.close(fd)

@@ -2,8 +2,8 @@
 
 A mirror consists of a **base**, which is a full copy of the database, and the log entries after the base.
 
-* No request waits for a mirror, and no error of a data drive stops the member. Each drive and each mirror has its own
-  task, so a drive that hangs delays no other drive.
+* Only the commits of a sole voter wait for a mirror (`metaraft.mirror.synchronous`, `metaraft.mirror.pair`). No error
+  of a data drive stops the member. Each drive and each mirror has its own task, so a drive that hangs delays no other.
 * While a new base is written and verified, which may take hours, the old mirror still gets all entries.
 * Mirrors are removed only once this member has an up-to-date mirror, or should not have one.
 * If all members are on this host and the host has no other drive, the first member keeps a mirror on its own drive, for
@@ -16,6 +16,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -40,11 +41,15 @@ from cluster.local.setup import encode_host_config_backup, host_config_files_ver
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.tasks import move_on_after_unfrozen_time
+from cluster.work_folder import is_work_folder
 from metaraft.journal.journal import Journal
-from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of
+from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of, error_message
 from metaraft.mirror.newer_state import NewerMirrorTracker
+from metaraft.mirror.pair import MirrorPair, PairLayout, read_pair_layout
+from metaraft.mirror.pair_records import Partner
 from metaraft.mirror.placement import CandidateDisk, choose_mirror_disk
 from metaraft.mirror.reader import BASE, Mirror
+from metaraft.mirror.synchronous import SynchronousMirror
 from metaraft.mirror.verification import limit_child_processes, verify_mirror, verify_mirror_in_child
 from metaraft.mirror.writer import (
     OWN_DRIVE_ROUTINE_BYTES,
@@ -124,6 +129,7 @@ class MirrorKeeper:
     """Keeps one member's mirror up to date, and manages the mirrors on its host's data drives.
 
     `commit` returns the member's commit index. `has_quorum` returns whether the member is a voter and has a leader.
+    `on_change` is called when `has_read_drives`, `newer_mirrors` or the problem of the `pair` may have changed.
     """
 
     def __init__(
@@ -135,11 +141,13 @@ class MirrorKeeper:
         *,
         commit: Callable[[], int],
         has_quorum: Callable[[], bool],
+        on_change: Callable[[], None],
     ) -> None:
         """Create the keeper. Blocks on the member's own drive, but accesses no data drive. Raises OSError if that drive
         fails."""
         self._config = config
-        self._slot = node.slot
+        self._slot, self._name = node.slot, node.name
+        self._on_change = on_change
         self._journal = journal
         self._copier = copier
         self._store = copier.store
@@ -176,6 +184,14 @@ class MirrorKeeper:
         self._scrub_scope = trio.CancelScope()
         self._problem = ""
         self._is_stopping = False
+        self._pair_layout, self._is_pair_due = PairLayout(), trio.Event()
+        self.synchronous = SynchronousMirror(
+            journal,
+            choose=self._choose_awaited_mirror,
+            is_required=lambda: self.pair.partner is not None,
+            on_failure=self._abandon_failed_mirror,
+        )
+        self.pair = MirrorPair(self._folder, self.synchronous.update)
 
     def enable_repair_support(self, repaired: Mended | None) -> None:
         """Keep the mirror and the log entries that `metaraft.repair` needs to rebuild a damaged member, and report the
@@ -190,6 +206,23 @@ class MirrorKeeper:
             return 0
         bases = [copy.index for copy in self._copier.copies if copy.purpose == "a mirror" and copy.step == "copy"]
         return min([*bases, *(writer.end.last_index for writer in self._writers)], default=self._journal.last_index)
+
+    @property
+    def has_read_drives(self) -> bool:
+        """Whether each data drive has been checked for mirrors, or has failed."""
+        return not self._config.chunkd or (self._stamp is not None and not self._unread)
+
+    @property
+    def has_all_members(self) -> bool:
+        """Whether all members are on this host."""
+        return self._has_all_members
+
+    @property
+    def newer_mirrors(self) -> tuple[str, ...]:
+        """The folders of the mirrors that have changes which the member lacks."""
+        existing = (one for drive in self._drives.values() for one in drive.known_mirror_folders)
+        found = {*self._newer.mirrors_newer_than_member, *(str(one.path) for one in existing if one in self._ahead)}
+        return tuple(sorted(found))
 
     def index_retained_for_volume_copies(self, free_bytes: int, bytes_max: int) -> int:
         """Return the index from which the Raft log is retained for the sake of external tools that copy the entire
@@ -207,22 +240,26 @@ class MirrorKeeper:
     def status(self) -> MirrorStatus:
         awaited = self._newer.disks_awaiting_mirror_check if self._config.mirror.enabled else ()
         missed = tuple(one.name for one in self._drives.values() if one.name in awaited and one not in self._unread)
+        status = self._current_mirror_status()
+        is_unpaired = status.state == "current" and self._may_pair(self._current) and not self.pair.is_complete
+        if self.pair.problem:
+            status = replace(status, state="failed", problem=self.pair.problem)
+        elif is_unpaired:
+            status = replace(status, state="starting")
         return replace(
-            self._current_mirror_status(),
+            status,
             awaited=missed,
             is_looking=self._stamp is None or len(missed) < len(awaited),
-            is_missing=self._state == "starting" and self._stamp is not None and not self._unread,
-            is_undecided=self._state == "none"
+            is_missing=status.state == "starting" and self._stamp is not None and not self._unread,
+            is_paired=self.pair.partner is not None,
+            is_undecided=status.state == "none"
             and not all(one.device for one in self._drives.values() if self._is_disk_in_use(one)),
         )
 
     def _current_mirror_status(self) -> MirrorStatus:
         job, mirror = self._job, self._current
         building = "" if job is None else job.drive.name
-        existing = (one for drive in self._drives.values() for one in drive.known_mirror_folders)
-        ahead = tuple(
-            sorted({*self._newer.mirrors_newer_than_member, *(str(one.path) for one in existing if one in self._ahead)})
-        )
+        ahead = self.newer_mirrors
         if mirror is None:
             return MirrorStatus(self._state, self._problem, building, ahead, mended=self._last_repair)
         return MirrorStatus(
@@ -244,8 +281,12 @@ class MirrorKeeper:
         """Maintain the mirror until cancelled. Raises DiskFailed only if the member's own drive fails."""
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._scrub_when_due)
+            self._nursery.start_soon(self.synchronous.run)
+            self._nursery.start_soon(self._maintain_pair)
             while True:
                 before = self._stamp, self._disk_states, self._is_paused
+                if is_work_folder(self._config.base):
+                    self._pair_layout = await trio.to_thread.run_sync(read_pair_layout, self._config, self._name)
                 await self._read_settings()
                 with translate_disk_errors():
                     disks, self._is_paused = await self._store.read(lambda rows: ([*all_disks(rows)], is_paused(rows)))
@@ -255,9 +296,10 @@ class MirrorKeeper:
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drive_monitors()
                 self._update_mirror_placement()
+                self._is_pair_due.set()
                 await (
                     sleep_until_next_poll
-                    if self._job or self._problem or self._state == "starting"
+                    if self._job or self._problem or self.pair.problem or self._state == "starting"
                     else sleep_while_idle
                 )(INTERVAL_S)
                 self._newer.forget_disks_except(
@@ -378,6 +420,8 @@ class MirrorKeeper:
         found = [
             one for one in self._drives.values() if self._may_store_mirror(one) and self._disk_state(one) == "active"
         ]
+        if (partner := self.pair.partner) and partner.mirror:  # another mirror would replace the complete one
+            return [one for one in found if one.name == partner.disk]
         farthest = max(map(self._failure_independence_rank, found), default=0)
         return [one for one in found if self._failure_independence_rank(one) == farthest]
 
@@ -511,8 +555,7 @@ class MirrorKeeper:
                 _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
                 if self._current is not None:
                     self._stop_writing_mirror(self._current)
-                self._current = mirror
-                self._problem, drive.failures = "", 0
+                self._make_current(mirror)
         except (TrilithError, OSError) as error:
             self._record_drive_failure(drive, error, trio.current_time() - began)
         if mirror is not None and mirror is not self._current:
@@ -583,6 +626,11 @@ class MirrorKeeper:
         scope = self._writers[mirror] = trio.CancelScope()
         self._nursery.start_soon(self._append_entries_forever, mirror, scope)
 
+    def _make_current(self, mirror: MirrorWriter) -> None:
+        self._current, self._problem, mirror.drive.failures = mirror, "", 0
+        self.synchronous.update()
+        self._is_pair_due.set()
+
     async def _append_entries_forever(self, mirror: MirrorWriter, scope: trio.CancelScope) -> None:
         try:
             with scope:
@@ -596,6 +644,7 @@ class MirrorKeeper:
     def _abandon_failed_mirror(self, mirror: MirrorWriter, error: Exception) -> None:
         self._record_drive_failure(mirror.drive, error)
         self._stop_writing_mirror(mirror)
+        self.synchronous.update()
 
     def _stop_writing_mirror(self, mirror: MirrorWriter) -> None:
         """Stop writing to a mirror, without deleting its files."""
@@ -606,6 +655,8 @@ class MirrorKeeper:
         if mirror is self._current:
             self._current = None
             self._scrub_scope.cancel()
+            self.synchronous.abandon_write(mirror)
+            self._is_pair_due.set()
         self._wake_drive_monitors()
 
     def _record_drive_failure(self, drive: MirrorDrive, error: Exception, wasted_s: float = 0.0) -> None:
@@ -614,6 +665,83 @@ class MirrorKeeper:
         if self._current is None or drive is self._current.drive or (self._job and drive is self._job.drive):
             self._problem = reason
         _log.error("mirror_damaged" if isinstance(error, Corrupt) else "mirror_failed", reason=reason)
+
+    # ---- the mirror that commits wait for
+
+    def _choose_awaited_mirror(self) -> MirrorWriter | None:
+        mirror = self._current
+        if self.pair.partner is not None:
+            return mirror if self.pair.may_commit_with(mirror) else None
+        return mirror if mirror is not None and not self._is_members_own_drive(mirror.drive) else None
+
+    def _may_pair(self, mirror: MirrorWriter | None) -> bool:
+        return mirror is not None and mirror.drive.name == self._pair_layout.mirror_disk and self._is_only_member
+
+    @property
+    def _is_only_member(self) -> bool:
+        return len(self._store.membership.assignments) == 1
+
+    async def _maintain_pair(self) -> None:
+        while True:
+            await self._is_pair_due.wait()
+            self._is_pair_due = trio.Event()
+            mirror, pair = self._current, self.pair
+            if pair.partner is not None and not (pair.is_with(mirror) and self._may_pair(mirror)):
+                await self._maybe_release_partner(pair.partner)
+            if mirror is self._current and mirror is not None and self._may_pair(mirror):
+                await self._maybe_complete_pair(mirror)
+            elif pair.partner is None:
+                pair.problem = ""
+            for drive in [*self._drives.values()] if is_work_folder(self._config.base) else ():
+                if drive.is_usable and drive not in self._unread:
+                    await pair.unmark_other_mirrors(drive, self._own_mirrors_on(drive))
+            self.synchronous.update()
+            self._on_change()
+
+    async def _maybe_complete_pair(self, mirror: MirrorWriter) -> None:
+        pair = self.pair
+        if pair.partner is None or (pair.is_with(mirror) and not pair.is_complete):
+            try:
+                await pair.complete(mirror, self._pair_layout.member_disk, self._commit)
+            except (TrilithError, OSError) as error:
+                pair.problem = error_message(error)
+
+    async def _maybe_release_partner(self, partner: Partner) -> None:
+        """Continue without the partner if its mirror cannot be continued, and that is safe."""
+        pair, pair.is_complete = self.pair, False
+        drives = (one for one in self._drives.values() if (one.name, one.folder) in self._configured)
+        drive = next((one for one in drives if one.name == partner.disk), None)
+        if self._stamp is None or drive in self._unread:
+            return
+        if drive is not None:
+            await drive.rescan()
+        is_removed = drive is None or not self._is_disk_in_use(drive) or partner.disk in self._pair_layout.leaving
+        if drive is None or is_removed or not self._is_only_member:
+            await pair.release(drive, self._own_mirrors_on(drive) if drive else (), is_forced=True)
+        elif drive.last_scan is None or self._may_continue_with_partner(drive, partner):
+            if not pair.is_with(self._current):
+                pair.problem = f"{drive.name}: {drive.problem}"
+            if drive.is_usable:
+                self._wake_drive_monitors()
+        else:
+            await pair.release(drive, self._own_mirrors_on(drive), is_forced=False)
+            if pair.partner is None and not drive.is_full:
+                drive.end_backoff()
+                self._wake_drive_monitors()
+
+    def _may_continue_with_partner(self, drive: MirrorDrive, partner: Partner) -> bool:
+        """Return whether the partner's mirror is worth waiting for, although commits cannot use it now."""
+        folder = next((one for one in drive.known_mirror_folders if one.random == partner.mirror), None)
+        if folder is None or self._pair_layout.mirror_disk != partner.disk or not self._may_store_mirror(drive):
+            return False
+        if folder in self._ahead or self.pair.is_with(self._current):
+            return True
+        return folder not in self._useless and drive.failures < CONTINUE_FAILURES_MAX and not drive.is_full
+
+    def _own_mirrors_on(self, drive: MirrorDrive) -> list[MirrorFolder]:
+        """Return the member's published mirrors on a drive, except those that are newer than the member."""
+        folders = drive.known_mirror_folders
+        return [one for one in folders if self._is_own_mirror(one) and not (one.is_partial or one in self._ahead)]
 
     # ---- monitoring the drives
 
@@ -636,7 +764,10 @@ class MirrorKeeper:
             try:
                 for fitting in await self._find_resumable_mirrors(drive, folders):
                     await self._maybe_resume_mirror(fitting)
-                self._unread.discard(drive)
+                if drive in self._unread:
+                    self._unread.discard(drive)
+                    self._is_pair_due.set()
+                self._on_change()
                 await self._persist_newer_mirror_flags(drive)
                 for folder in folders:
                     if drive.is_usable and self._should_delete_mirror(folder):
@@ -648,6 +779,7 @@ class MirrorKeeper:
             except (TrilithError, OSError) as error:
                 self._record_drive_failure(drive, error)
                 self._unread.discard(drive)
+            self._on_change()
             with trio.move_on_after(
                 IDLE_CHECK_INTERVAL_S if is_idle() and self._is_members_own_drive(drive) else DRIVE_SCAN_INTERVAL_S
             ):
@@ -726,9 +858,12 @@ class MirrorKeeper:
         is_foreign = self._has_conflicting_history(
             Landmark(index, term), await drive.run_in_thread(Mirror.from_folder(folder).read_last_data_entry)
         )
-        if mirror.metadata.is_ahead or (
-            is_earlier and (is_foreign or self._newer.is_mirror_newer_than_member(drive.name, folder.path, index))
-        ):
+        is_ahead = is_earlier and (
+            is_foreign or self._newer.is_mirror_newer_than_member(drive.name, folder.path, index)
+        )
+        if is_ahead and not mirror.metadata.is_ahead and await self._is_only_last_write_ahead(drive, folder):
+            self._useless.add(folder)
+        elif is_ahead or mirror.metadata.is_ahead:
             # The member's folder was reset to an older state, or either the member or the mirror is from a diverged
             # copy (a fork) of the cluster. The mirror may have the only copy of some changes.
             self._ahead.add(folder)
@@ -738,6 +873,22 @@ class MirrorKeeper:
         else:
             return mirror
         return None
+
+    async def _is_only_last_write_ahead(self, drive: MirrorDrive, folder: MirrorFolder) -> bool:
+        """Return whether a sole voter's mirror has merely won the race with the journal before a crash.
+
+        No commit followed that write. The member adopts it at its start, unless the drive was missing then
+        (`metaraft.repair.last_write`).
+        """
+        last = await drive.run_in_thread(Mirror.from_folder(folder).read_last_write)
+        is_lost = partial(self._newer.is_mirror_newer_than_member, drive.name, folder.path)
+        was_awaited = self.pair.partner is not None or not self._is_members_own_drive(drive)
+        if last is None or not (self._is_only_member and was_awaited) or is_lost(last.before.entry):
+            return False
+        shared = [one for one in last.entries if not is_lost(one.index)]
+        data = next((one for one in reversed(shared) if one.data), last.earlier)
+        end = Landmark(shared[-1].index, shared[-1].term) if shared else last.before
+        return len(shared) < len(last.entries) and not self._has_conflicting_history(end, data)
 
     def _has_conflicting_history(self, end: Landmark, last_data: Entry | None) -> bool:
         """Return whether a mirror's last entries conflict with the entries that this member has committed."""
@@ -759,15 +910,21 @@ class MirrorKeeper:
 
     async def _maybe_resume_mirror(self, mirror: MirrorWriter) -> None:
         drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index
-        if self._current is None and self._may_store_mirror(drive) and self._disk_state(drive) != "removed":
+        is_wanted = self.pair.partner is None or self.pair.partner.mirror in ("", folder.random)
+        if (
+            self._current is None
+            and is_wanted
+            and self._may_store_mirror(drive)
+            and self._disk_state(drive) != "removed"
+        ):
             if self._is_from_earlier_run(folder, mirror.header.incarnation) and not self._is_members_own_drive(drive):
                 self._newer.record_matching_mirror()
             await mirror.truncate_torn_write()
             self._written.add(folder.random)
             await mirror.catch_up(self._commit(), self._setup)
             if self._current is None:
-                self._current, self._problem, drive.failures = mirror, "", 0
                 self._start_writing_mirror(mirror)
+                self._make_current(mirror)
                 _log.info("mirror_continued", disk=drive.name, index=index)
 
     def _is_from_earlier_run(self, folder: MirrorFolder, incarnation: str) -> bool:

@@ -1,12 +1,13 @@
 """Reads mirrors without changing them. All functions block. `docs/internals/mirrors.md` describes the format.
 
-    base       a backup file, followed by a segment in the journal's format, with committed entries only
+    base       a backup file, followed by a segment in the journal's format
     entries    that segment, in a mirror of release 0.2; it may begin before the base ends
     setup      the settings of the host (`cluster.local.setup`)
 
 The backup and the segment are in one file, so that a tool that copies the drive always gets a matching pair. Each write
 of entries ends with a MARK record, or at a clean stop with a SEAL record, which has the index and term of the last
-entry.
+entry. All entries are committed, except that the last write of a sole voter may have raced with its journal's sync
+(`metaraft.mirror.synchronous`).
 """
 
 from collections import deque
@@ -21,7 +22,7 @@ from cluster.errors import Corrupt
 from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import find_mirror_log_offset, read_manifest
-from metaraft.journal.records import HEADER_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
+from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
 from metaraft.raft.history import Landmark, fingerprint_log_entry
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import LmdbReader
@@ -58,6 +59,14 @@ class _MirrorSegment(NamedTuple):
                 return proof.synced
             back *= 4
         return HEADER_BYTES
+
+
+class LastWrite(NamedTuple):
+    """The `entries` of a mirror's last write, the entry `before` them, and the last `earlier` entry that has data."""
+
+    before: Landmark
+    entries: tuple[Entry, ...]
+    earlier: Entry | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +134,25 @@ class Mirror:
                 if one.kind == RecordKind.ENTRY and one.data
             )
             return next((Entry(one.index, one.term, one.data) for one in deque(found, maxlen=1)), None)
+
+    def read_last_write(self) -> LastWrite | None:
+        """Return the mirror's last write, or None if that is its first write or records a clean stop.
+
+        Raises Corrupt (MirrorDamaged) if the last writes are damaged, and OSError if the drive fails.
+        """
+        with self._open_segment() as segment:
+            records = [*segment.records(max(HEADER_BYTES, segment.find_recent_write_offset() - RECORD_BYTES))]
+        if not records or records[-1].kind == RecordKind.SEAL:
+            return None
+        older = [one for one in records if one.position < records[-1].synced]
+        if not older:
+            return None
+        entries, earlier = (
+            [Entry(one.index, one.term, one.data) for one in some if one.kind == RecordKind.ENTRY]
+            for some in (records[len(older) :], older)
+        )
+        with_data = next((one for one in reversed(earlier) if one.data), None)
+        return LastWrite(Landmark(older[-1].index, older[-1].term), tuple(entries), with_data)
 
     def contains_entry(self, landmark: Landmark) -> bool:
         """Return whether the mirror's history contains the log entry that `landmark` identifies.

@@ -1,4 +1,4 @@
-"""Appends a member's committed log entries to one mirror.
+"""Appends a member's log entries to one mirror.
 
 Entries are read from the journal, so a backlog takes no memory. A failed write is never retried. The writer is unusable
 afterwards, and a new writer continues from what is actually on the drive.
@@ -126,7 +126,7 @@ def read_stored_mirror(folder: MirrorFolder) -> StoredMirror:
 
 
 class MirrorWriter:
-    """Writes committed log entries to one mirror. The methods raise OSError or Unavailable if the drive fails or
+    """Writes log entries to one mirror. The methods raise OSError or Unavailable if the drive fails or
     hangs."""
 
     def __init__(self, drive: MirrorDrive, folder: MirrorFolder, stored: StoredMirror, journal: Journal) -> None:
@@ -169,24 +169,18 @@ class MirrorWriter:
     async def truncate_torn_write(self) -> None:
         await self.drive.run_in_thread(_truncate_file, self._log_file, self.offset + self.end.size)
 
-    async def catch_up(self, commit: int, setup: bytes, *, seal: bool = False) -> None:
+    async def catch_up(self, commit: int, setup: bytes, *, flush: bool = False, seal: bool = False) -> None:
         """Write the log entries up to `commit` to the mirror, and the host's settings (`setup`) if they have changed.
 
-        If only routine entries, such as lease renewals, are pending, the write is deferred. With `seal`, everything is
-        written and the mirror is closed for writing. Raises Unavailable (EntriesMissing) if the log was compacted too
+        If only routine entries, such as lease renewals, are pending, the write is deferred, unless `flush` or `seal` is
+        set. `seal` also closes the mirror for writing. Raises Unavailable (EntriesMissing) if the log was compacted too
         far, and DiskFailed if the journal cannot be read.
         """
         began = trio.current_time()
         async with self._writing:
             if self.is_sealed:
                 return
-            while self._last_read_index < commit:
-                self._read_pending_entries(commit)
-                if self._pending_bytes >= WRITE_BYTES:
-                    await self._write_pending_entries(RecordKind.MARK)
-                await trio.lowlevel.checkpoint()
-            if self._effect is not EntryEffect.ROUTINE or self._pending_bytes > (0 if seal else self.routine_bytes_max):
-                await self._write_pending_entries(RecordKind.MARK)
+            await self._append_entries_locked(commit, 0 if flush or seal else self.routine_bytes_max)
             self.current_at = max(self.current_at, began)
             if setup and setup != self._setup:
                 await self.drive.run_in_thread(write_file, self.folder.path / SETUP, setup, 0o600)
@@ -216,12 +210,24 @@ class MirrorWriter:
         The file names stay the same, so a tool that has listed the old files still finds a mirror.
         """
         async with self._writing, old._writing:
+            # Commits may have waited for the old mirror, so the new one must not end earlier.
+            await self._append_entries_locked(old.end.last_index, 0)
             old.is_sealed = True
             await self.drive.run_in_thread(
                 _move_base_file, self.folder.path, old.folder.path, extra_s=REMOVAL_TIMEOUT_S
             )
             self.folder, self._setup = old.folder, old._setup
             await self._update_metadata_locked(verified_s=time.time())
+
+    async def _append_entries_locked(self, last_index: int, routine_bytes_max: int) -> None:
+        while self._last_read_index < last_index:
+            self._read_pending_entries(last_index)
+            if self._pending_bytes >= WRITE_BYTES:
+                await self._write_pending_entries(RecordKind.MARK)
+            if self._last_read_index < last_index:
+                await trio.lowlevel.checkpoint()
+        if self._effect is not EntryEffect.ROUTINE or self._pending_bytes > routine_bytes_max:
+            await self._write_pending_entries(RecordKind.MARK)
 
     async def _update_metadata_locked(self, **changes: object) -> None:
         self.metadata = replace(self.metadata, **changes)

@@ -191,7 +191,8 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     `log_bytes` counts only the log that the member cannot truncate. `short_of_map` means that the lack of space is in
     its LMDB map. `is_behind` means that much of its log is not applied yet, and `is_copying` that it is copying its
     database. `is_on_ssd` is set only by the members of a `trilith server`. `has_reserve` means that the member
-    has space for small writes, even if it is `short_of_space`.
+    has space for small writes, even if it is `short_of_space`. `knows_newer_mirror` means that a mirror has changes
+    that the member lacks.
     """
 
     log_bytes: int
@@ -206,6 +207,7 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     is_copying: bool = False
     is_on_ssd: bool = False
     has_reserve: bool = False
+    knows_newer_mirror: bool = False
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -307,7 +309,8 @@ class Mended(msgspec.Struct, frozen=True):
     """The record that a member has rebuilt its damaged files from `sources` at `time_ms`.
 
     `cause` is the reason for the repair. `doubt` describes the changes that the member may have lost, and is empty if
-    it provably has all. `is_copy` means that its folder was copied while it was running.
+    it provably has all. `is_copy` means that its folder was copied while it was running, and `is_failover` that it has
+    moved to the drive of its mirror.
     """
 
     time_ms: int
@@ -315,6 +318,7 @@ class Mended(msgspec.Struct, frozen=True):
     sources: tuple[str, ...]
     doubt: str = ""
     is_copy: bool = False
+    is_failover: bool = False
 
     def describe(self, member: str) -> str:
         """Return a sentence for the operator that describes the repair."""
@@ -325,6 +329,10 @@ class Mended(msgspec.Struct, frozen=True):
             f"{member} repaired its metadata from {' and '.join(self.sources)} ({self.cause}); "
             f"{self.doubt or completeness}"
         )
+
+
+MIRROR_UNAVAILABLE = "MirrorUnavailable"
+"""The `refusal` of a member that works, but can commit nothing because the drive of its mirror does not."""
 
 
 class MirrorStatus(msgspec.Struct, frozen=True):
@@ -359,6 +367,8 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     """Whether the member has checked its drives and should have a mirror, but has not written one yet."""
     is_undecided: bool = False
     """Whether the host has a new disk that the member could not read yet, and that may be suitable for a mirror."""
+    is_paired: bool = False
+    """Whether the member commits only together with the other drive of its server, which can therefore replace it."""
 
     def describe_problem(self, member: str) -> str:
         """Return a sentence for the operator that describes the problem with the mirror, or an empty string if there is
@@ -459,7 +469,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     level: int = 0
     refusal: str = ""
     """An error code, or empty. It states why a leader refuses commands that need space or why a follower has no free
-    space (LogFull, NoSpace), or why the member cannot write at all (DriveReadOnly, DriveHangs)."""
+    space (LogFull, NoSpace), or why the member cannot write at all (DriveReadOnly, DriveHangs, MirrorUnavailable)."""
     skew_ms: int = 0
     """The largest difference between the leader's wall clock and another member's wall clock."""
     error: str = ""

@@ -184,6 +184,10 @@ class RaftCore:
         self._member.advance_commit_index()
         return self._member.commit
 
+    def limit_commit_index(self, index: float) -> None:
+        """Commit no entry after `index`, except a leader's no-op. An index below the commit index does not lower it."""
+        self._member.commit_max = index
+
     def can_defer_message(self, slot: int, message: Message) -> bool:
         """Return whether a message can be deferred to the next step instead of triggering a step of its own.
 
@@ -255,7 +259,7 @@ class RaftCore:
         needed."""
         member = self._member
         if member.majority == 1 and member.state == LEADER:
-            if member.commit < self._log.last_index:
+            if member.commit < member.committable_index:
                 return now
             if not member.peers:
                 return math.inf

@@ -15,6 +15,7 @@ parts are replaced:
 Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's dissertation, 3.10 and 4.
 """
 
+import math
 from operator import attrgetter
 
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
@@ -55,6 +56,8 @@ class RaftEngine(Elector):
     """The highest sequence number among the AppendEntries messages sent so far."""
     heartbeat_due = False
     is_idle = False
+    commit_max: float = math.inf
+    """The last index that may be committed. A leader's no-op is exempt, because reads need it."""
     transfer: int | None = None
     """The slot of the member that leadership is being transferred to, or None if no transfer is in progress."""
     _transfer_until = 0.0
@@ -74,6 +77,11 @@ class RaftEngine(Elector):
         """Whether this member is the leader and has committed an entry of its own term, so that its commit index is
         current."""
         return self._SyncObj__raftState == LEADER and self._SyncObj__raftCommitIndex >= self._noop_index
+
+    @property
+    def committable_index(self) -> int:
+        """The last index of a leader's log that `commit_max` allows it to commit."""
+        return int(min(self.log.last_index, max(self.commit_max, self._noop_index)))
 
     def majority_confirmed_since(self, sequence: int) -> bool:
         """Return whether a majority, including this leader, has responded to an append numbered above `sequence`."""
@@ -140,6 +148,9 @@ class RaftEngine(Elector):
                 self.transfer = None
             if clock.now < self._SyncObj__newAppendEntriesTime:
                 return  # PySyncObj's tick is slow, and its step-down check can wait for the next heartbeat
+            if self.majority == 1 and self.commit < self.log.last_index:
+                self._SyncObj__sendAppendEntries()
+                return  # PySyncObj's tick would commit the entries of a sole voter beyond `commit_max`
         elif (
             self.state == FOLLOWER
             and self._won_term is self.transfer is None
@@ -358,6 +369,7 @@ class RaftEngine(Elector):
         matches = [last_index] + [peer.match for peer in self._voters.values()]
         matches.sort()
         index = matches[-self.majority] if len(matches) >= self.majority else 0
+        index = min(index, self.committable_index)
         if index >= self._noop_index and index > commit:
             self._SyncObj__raftCommitIndex = index
 

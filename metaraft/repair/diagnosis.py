@@ -192,20 +192,21 @@ def _read_mirror_end(mirror: Mirror) -> tuple[str, LogPosition]:
     return "", LogPosition()
 
 
-def _mirrors_of_host(config: Config) -> list[Mirror]:
+def mirrors_of_host(config: Config) -> list[Mirror]:
+    """Return the mirrors that `list_usable_mirrors` finds on all disks of this host."""
     return [one for disk in local_nodes_only(config).chunkd for one in list_usable_mirrors(config, disk)]
 
 
 def read_mirror_end_positions(config: Config) -> dict[str, LogPosition]:
     """Return the position of the last entry in this host's mirrors, keyed by the incarnation of the member that wrote
     them."""
-    return dict(sorted(map(_read_mirror_end, _mirrors_of_host(config))))
+    return dict(sorted(map(_read_mirror_end, mirrors_of_host(config))))
 
 
 def verify_small_mirrors(config: Config) -> None:
     """Verify this host's small mirrors, and mark the damaged ones so that the member replaces them before it needs
     them."""
-    for mirror in _mirrors_of_host(config):
+    for mirror in mirrors_of_host(config):
         with suppress(OSError):
             try:
                 if mirror.base_file.stat().st_size <= SMALL_DATABASE_BYTES_MAX:

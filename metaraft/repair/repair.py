@@ -31,8 +31,9 @@ from metaraft.repair.surviving_files import (
     conflicting_histories_error,
 )
 from metaraft.storage.database import ORIGIN_INDEX
+from metaraft.storage.inodes import read_inode_id
 from metaraft.storage.quarantine import is_quarantined
-from metaraft.storage.stamp import Stamp, database_file_path, read_inode_id, read_stamp, write_stamp
+from metaraft.storage.stamp import Stamp, database_file_path, read_stamp, write_stamp
 
 _log = get_logger("metaraft")
 

@@ -6,8 +6,8 @@
   that repairs holds that lock exclusively.
 * Otherwise, one of several members only rewrites a database whose rows are valid. After other damage, it must be
   replaced.
-* A folder with neither journal nor database is left alone, because its drive may not be mounted. So are the files of
-  another cluster or of a later release.
+* A folder with neither journal nor database is left alone, because its drive may not be mounted, unless a complete
+  mirror is beside it (`metaraft.repair.failover`). The files of another cluster or of a later release are left alone.
 
 All functions block. Files are examined in a forked process.
 """
@@ -43,18 +43,19 @@ from metaraft.repair.diagnosis import (
     read_mirror_end_positions,
     verify_small_mirrors,
 )
+from metaraft.repair.failover import maybe_fail_over
 from metaraft.repair.install import READY_FOLDER, finish_interrupted_install
+from metaraft.repair.last_write import adopt_last_mirror_write
 from metaraft.repair.repair import ExaminedMember, repair_members, rewrite_database
 from metaraft.repair.surviving_files import UNWRITABLE_ERRNOS
 from metaraft.snapshot.install import MARKER_FILE
+from metaraft.storage.inodes import read_inode_id, read_volume_id
 from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_reason
 from metaraft.storage.stamp import (
     CleanStop,
     database_file_path,
     hash_small_database,
-    read_inode_id,
     read_stamp,
-    read_volume_id,
     write_stamp,
 )
 
@@ -86,6 +87,8 @@ def repair_files_before_start(config: Config, node: MemberConfig) -> Iterator[No
     """
     folder, is_alone = config.path(node.directory), has_single_member(config)
     with ExitStack() as held:
+        if is_alone:
+            maybe_fail_over(config, node)
         if _has_member_files(folder):
             mark_server_if_copied(config, folder)
             if not is_alone:
@@ -140,9 +143,10 @@ def _repair_single_member(config: Config, node: MemberConfig, folder: Path) -> N
     if cause := _COPIED_CAUSE if database.is_copy else damage or _MODIFIED_CAUSE * database.has_changed:
         with _handle_unwritable_drive(config, folder, damage):
             repair_members(config, [member], cause)
-    elif _find_newest_mirror_position(config) > (journal.end or LogPosition()):
+    elif (newest := _find_newest_mirror_position(config)) > (journal.end or LogPosition()):
         with _handle_unwritable_drive(config, folder, cause := "its journal lacks entries that its mirror has"):
-            repair_members(config, [member], cause, only_extends=True)
+            if not adopt_last_mirror_write(config, node, newest, OTHER_DRIVES_TIMEOUT_S):
+                repair_members(config, [member], cause, only_extends=True)
 
 
 def _find_newest_mirror_position(config: Config) -> LogPosition:

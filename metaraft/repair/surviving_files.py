@@ -113,6 +113,11 @@ class SurvivingFiles:
             if (mirror, trace) not in forks:
                 self._add_mirror(mirror, trace.log)
 
+    def add_only_mirror(self, mirror: Mirror) -> None:
+        """Add one mirror without comparing its history, because nothing else has survived."""
+        if (trace := self._read_mirror_history(mirror, ())) is not None:
+            self._add_mirror(mirror, trace.log)
+
     def _count_mirrors(self, disk: ChunkdConfig) -> int:
         return len(list_usable_mirrors(self.config, disk))
 

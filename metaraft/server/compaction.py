@@ -28,9 +28,10 @@ from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.snapshot_file import require_free_space, verify_snapshot_in_thread
 from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, translate_disk_errors
 from metaraft.storage.database import Store
+from metaraft.storage.inodes import read_inode_id
 from metaraft.storage.member_folder import initial_membership
 from metaraft.storage.page_tracker import save_checksums_of_copy
-from metaraft.storage.stamp import database_file_path, read_inode_id, read_stamp, write_stamp
+from metaraft.storage.stamp import database_file_path, read_stamp, write_stamp
 
 WORK_FOLDER_NAME = "compact"
 

@@ -163,9 +163,8 @@ class DirectReads:
         raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 
     def _encode_raft_state(self, ready_loop: ReadyLoop, applied: int) -> bytes:
-        return self._writer.encode(
-            ready_loop.status, applied, ready_loop.unapplied.keys_changed_after_index(applied), inf, offered=True
-        )
+        keys = ready_loop.unapplied.keys_changed_after_index(applied)
+        return self._writer.encode(ready_loop.published_status, applied, keys, inf, offered=True)
 
     async def serve_direct_reader(self, request: Request, stream: TransferStream) -> None:
         """Send a direct reader the database's location and the shared memory with this member's Raft state, and keep

@@ -61,6 +61,8 @@ class HealthReports:
         self._successors: set[int] = set()
         self._current: dict[int, MemberReport] = {}  # reports of the other voters that have free space and no backlog
         self._followed_at = self._hand_over_at = -math.inf
+        self.is_majority_outdated = False
+        """Whether most voters know a mirror that has changes which they lack."""
         self.level_max = 0
         """The highest feature level to which the cluster may be raised, or 0 before the first evaluation."""
         self.skew_ms = 0
@@ -91,6 +93,8 @@ class HealthReports:
         all_reported = reports.keys() == membership.assignments.keys()
         self.level_max = min(LEVEL if all_reported else LEVEL_MIN, *(report.level for report in reports.values()))
         self.skew_ms = max((skew for _, _, skew in self._reports.values()), key=abs, default=0)
+        outdated = {slot for slot, report in reports.items() if report.knows_newer_mirror}
+        self.is_majority_outdated = len(outdated & membership.voters) >= membership.majority
         if not leads:
             self._followed_at = now
         awaited = (

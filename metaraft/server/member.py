@@ -6,6 +6,7 @@
 * Every second, the leader sends its followers a `LeaderUpdate` with the state time and how far they may compact the
   log. Each follower sends the leader a health report.
 * A member whose rows differ from those of the other members exits (`StateDiverged`).
+* The leader serves nothing while the metadata is known to be older than a mirror (`metaraft.server.mirror_guard`).
 * Only members with the same history exchange Raft messages (`metaraft.server.peer_histories`).
 """
 
@@ -46,6 +47,7 @@ from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.map_use import describe_map_usage
 from metaraft.protocol.messages import (
+    MIRROR_UNAVAILABLE,
     SERVICE,
     CatchUp,
     LeaderUpdate,
@@ -69,6 +71,7 @@ from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_current_incarnation
 from metaraft.server.journal_reserve import JournalSpaceReserve
 from metaraft.server.membership_sync import MembershipSync
+from metaraft.server.mirror_guard import MirrorGuard
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.proposals import not_leader_error
 from metaraft.server.reads import check_query_size
@@ -232,6 +235,7 @@ class Member:
             self.copier,
             commit=lambda: self.ready_loop.applier.commit,
             has_quorum=self._has_quorum,
+            on_change=lambda: self._guard.update(),  # noqa: PLW0108 - `run` creates the guard
         )
 
     def close(self) -> None:
@@ -276,7 +280,9 @@ class Member:
             on_membership=self._membership_sync.update_connections,
             publish=self._direct.publish_raft_state,
             flush_responses=responses.flush,
+            write_mirror=self.mirror.synchronous.write_new_entries,
         )
+        self._guard = MirrorGuard(self.mirror, self.ready_loop, self._reports)
         snapshots = self._snapshots
         service = wrap_service_with_tracing(
             Service(
@@ -541,6 +547,7 @@ class Member:
             is_copying=bool(self.copier.copies),
             is_on_ssd=self._is_on_ssd,
             has_reserve=self._space.has_reserve(self._limits),
+            knows_newer_mirror=bool(self.mirror.newer_mirrors),
         )
 
     @property
@@ -552,6 +559,7 @@ class Member:
         reports = self._reports
         reports.evaluate(own, self.ready_loop.status.membership, trio.current_time(), leads=self.ready_loop.is_leader)
         self.ready_loop.apply_health_decisions(reports)
+        self._guard.update()
         self.ready_loop.commits.is_space_low = own.short_of_space or reports.growth_refusal is not None
         for refused, allowed, refusal in (
             ("growth_refused", "growth_allowed", _ignore_not_leader_error(reports.growth_refusal)),
@@ -687,7 +695,9 @@ class Member:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
         elif not ready_loop.is_leader:
             reply.error(not_leader_error(ready_loop.status.leader))
-        elif refusal := self._reports.all_commands_refusal or self._check_drive_stall(DRIVE_WAIT_S):
+        elif refusal := (
+            self._guard.check_command() or self._reports.all_commands_refusal or self._check_drive_stall(DRIVE_WAIT_S)
+        ):
             reply.error(refusal)
         else:
             now = trio.current_time()
@@ -725,6 +735,8 @@ class Member:
         check_query_size(query)
         if not ready_loop.is_leader:
             reply.error(not_leader_error(ready_loop.status.leader))
+        elif refusal := self._guard.check_read():
+            reply.error(refusal)
         else:
             ready_loop.reads.add(query, reply, deadline=request.deadline)
 
@@ -742,6 +754,8 @@ class Member:
             else reports.check_member_space(self._node.slot, own)
         )
         stall, sync = self._check_drive_stall(STALLED_SYNC_S), self.ready_loop.typical_sync_time
+        if stall is None and (fault := self._guard.check_mirror_drive(STALLED_SYNC_S)):
+            stall = Unavailable(MIRROR_UNAVAILABLE, fault.message)  # its own code would blame the member's drive
         refusal = stall or refusal
         summary, by_log = self.store.summarize(), CatchUp("log", self._backlog_entries) if own.is_behind else None
         return encode(

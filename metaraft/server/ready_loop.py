@@ -10,6 +10,7 @@
 * During a slow sync, the member notifies the others that it is still running (`metaraft.storage.sync_watch`).
 * Reads do not wait for a drive that hangs. Direct reads continue, and a sole voter confirms reads without a step.
   Neither a sole voter nor a member on a hard drive syncs on the event loop.
+* A sole voter also waits for its mirror, but between steps (`metaraft.mirror.synchronous`).
 * Entries that the database cannot store for a while are executed in memory (`metaraft.storage.preview`).
 * If no more space can be allocated, messages and commands that do not fit in the preallocated space are refused
   (`metaraft.journal.preallocation`).
@@ -24,6 +25,7 @@ from contextlib import closing
 from functools import partial
 from math import inf
 
+import msgspec
 import trio
 
 from cluster.errors import TrilithError, Unavailable
@@ -153,6 +155,7 @@ class ReadyLoop:
         on_membership: Callable[[Membership], None] = lambda _membership: None,
         publish: Callable[[CoreStatus, int, int, float], None] = lambda _status, _applied, _keys, _stalled_s: None,
         flush_responses: Callable[[], None] = lambda: None,
+        write_mirror: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the loop with its callbacks.
 
@@ -163,10 +166,16 @@ class ReadyLoop:
         * `send` is called with a `SlowSync` from another thread if the event loop is blocked. That needs idle
           connections, so no sync blocks the event loop while `is_sending` returns True.
         * `flush_responses` is called between two steps of one `step_nowait`.
+        * `write_mirror` is called before each journal sync, and returns whether it has started a write on the event
+          loop, which the sync must not block.
         """
         self.is_on_hard_drive = False
         """Whether the member's drive seems to have platters, which may spin down. The member keeps this up to date."""
         self._flush_responses = flush_responses
+        self._write_mirror = write_mirror
+        self._is_writing_mirror = False
+        self._commit_max = inf
+        self._allows_direct_reads = True
         self._is_stepping = False  # True while `step_nowait` is running
         self._watch = SlowSyncMonitor(timings.heartbeat_s, self._on_slow_sync)
         self._is_sending = is_sending
@@ -236,6 +245,12 @@ class ReadyLoop:
         status = self._logic.status
         return status.state == "leader" and self._heard_term <= status.term
 
+    @property
+    def published_status(self) -> CoreStatus:
+        """The status for direct readers."""
+        status = self._logic.status
+        return status if self._allows_direct_reads else msgspec.structs.replace(status, may_read=False)
+
     def state_time_ms(self) -> int:
         return self._logic.state_time_ms(trio.current_time(), self._wall_ms())
 
@@ -262,13 +277,14 @@ class ReadyLoop:
         """How long this member's current write has been waiting for the drive, or 0 if no write is slow."""
         return self._watch.longest_wait_s()
 
-    def _remember_slow_sync(self, waited_s: float) -> None:
+    def remember_slow_sync(self, waited_s: float) -> None:
+        """Count a sync that has lasted `waited_s` so far in `longest_recent_sync_s`."""
         if self.longest_recent_sync_s / 2 <= waited_s <= DRIVE_WAIT_S:
             self._slow_sync_s = max(self.longest_recent_sync_s, waited_s)
             self._slow_sync_until = time.monotonic() + SLOW_SYNC_MEMORY_S
 
     def _on_slow_sync(self, waited_s: float, stops_steps: bool) -> None:
-        self._remember_slow_sync(waited_s)
+        self.remember_slow_sync(waited_s)
         for slot, message in self._core.build_slow_sync_keepalives(waited_s) if stops_steps else ():
             self._send(slot, message)
         if waited_s >= PREVIEW_AFTER_S:
@@ -334,7 +350,7 @@ class ReadyLoop:
             ):
                 self._slow_sync_until = -inf
                 return
-            self._remember_slow_sync(message.waited_ms / 1000)
+            self.remember_slow_sync(message.waited_ms / 1000)
         if (waited_s := self._watch.longest_wait_s(stops_steps=True)) > STALLED_SYNC_S:
             if type(message) is AppendEntries and message.term > max(self._heard_term, self.status.term):
                 if self.status.membership.is_assigned(slot, incarnation):
@@ -403,6 +419,30 @@ class ReadyLoop:
         for it."""
         if self.is_leader and self._core.schedule_commit_index(slot):
             self._wake.wake()
+
+    def limit_commit_index(self, index: float) -> None:
+        """Commit no entry after `index`, and commit the synced entries up to it now. May be called during a step."""
+        before, self._commit_max = self._commit_max, index
+        self._core.limit_commit_index(index)
+        status = self._logic.status
+        if index > before and status.commit < status.last_index and not self._journal.dirty:
+            if self._is_only_voter and status.may_read:
+                self._logic.commit_as_sole_voter()
+                self._publish_status()
+                self.applier.advance_commit_index(self._logic.status.commit)
+            else:
+                self._wake.wake()
+
+    def fail_uncommitted_commands(self) -> None:
+        """Answer the commands that wait for the limit of the commit index to rise. Their outcome is unknown."""
+        self.commits.handle_leadership_lost(self.status.commit, None)
+        self._answered.set()
+
+    def allow_direct_reads(self, is_allowed: bool) -> None:
+        """Let direct readers use the database, or make them send their reads to the leader."""
+        if is_allowed != self._allows_direct_reads:
+            self._allows_direct_reads = is_allowed
+            self._publish_status()
 
     def change_members(self, change: Change, reply: Reply) -> None:
         """Request a membership change. It is refused through `reply` unless this member is the leader."""
@@ -517,6 +557,7 @@ class ReadyLoop:
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish_status()
         self._handle_step_result(before, ready)
+        self._is_writing_mirror = ready.sync and self._write_mirror()
         for slot, message in ready.appends:
             self._send(slot, message)
         return ready
@@ -533,7 +574,7 @@ class ReadyLoop:
             self._mark_due_at = trio.current_time() + (
                 HDD_IDLE_MARK_DELAY_S if self.is_on_hard_drive else IDLE_MARK_DELAY_S
             )
-            if not (self._latency.is_fast and self._may_sync_on_event_loop()):
+            if self._is_writing_mirror or not (self._latency.is_fast and self._may_sync_on_event_loop()):
                 return False
             if not (self._is_only_voter or self.is_on_hard_drive):
                 self._sync_journal()
@@ -632,7 +673,7 @@ class ReadyLoop:
     def _publish_status(self) -> None:
         stalled_s = self._watch.longest_wait_s()
         self._database.pages.may_stall = stalled_s > 0 or self._has_slow_hard_drive()
-        self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
+        self._publish_to(self.published_status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
 
     def _on_entries_executed(self, done: Iterable[ExecutedEntry]) -> None:
         self._logic.handle_executed_entries(done)

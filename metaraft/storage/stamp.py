@@ -4,8 +4,6 @@ The stamp records the database's inode, which a crash preserves and a copy does 
 functions block.
 """
 
-import ctypes
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,7 +16,7 @@ from cluster.limits import MIB
 from metaraft.protocol.messages import Mended
 from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.storage.filesystem import file_system_type
+from metaraft.storage.inodes import read_inode_id, read_volume_id
 
 FILE = "stamp"
 
@@ -27,7 +25,6 @@ SMALL_DATABASE_BYTES_MAX = 32 * MIB
 than a second."""
 
 _KEY = b"stamp"
-_AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME = -100, 0x800, 256, slice(80, 92)  # statx(2)
 
 
 class CleanStop(msgspec.Struct, frozen=True):
@@ -89,26 +86,6 @@ def write_stamp(folder: Path, stamp: Stamp) -> None:
         with (folder / FILE).open("r+b", buffering=0) as file:
             file.truncate(file.write(content))
             sync_file(file)
-
-
-def read_inode_id(file: Path) -> str:
-    """Return an id for a file, made of its inode number and, if available, its birth time. Empty if there is no file.
-
-    Inode numbers alone are reused, and the device number may change with each boot.
-    """
-    statx_buffer = ctypes.create_string_buffer(_STATX_BYTES)
-    with suppress(AttributeError):  # an old C library has no statx
-        ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(file), 0, _STATX_BTIME, statx_buffer)
-    with suppress(OSError):
-        return f"{file.stat().st_ino}.{statx_buffer.raw[_BTIME].hex()}"
-    return ""
-
-
-def read_volume_id(folder: Path) -> int:
-    """Return the id of a folder's btrfs subvolume or ZFS dataset, or 0. Other ids may change at each mount."""
-    with suppress(OSError):
-        return os.statvfs(folder).f_fsid if file_system_type(folder) in ("btrfs", "zfs") else 0
-    return 0
 
 
 def hash_small_database(file: Path, used_bytes: int) -> bytes:

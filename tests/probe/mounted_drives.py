@@ -76,6 +76,18 @@ class Drives(ExitStack):
             self.run("umount", drive)
             self.run("mount", "-o", "loop", f"{drive}.image", drive)
 
+    def swap(self, drive, *, is_empty):
+        """Put an empty ext4 drive in the place of one that is still in use, or the same drive after a power cycle."""
+        image, new = Path(f"{drive}.image"), Path(f"{drive}.new")
+        if is_empty:
+            new.touch()
+            os.truncate(new, image.stat().st_size)
+        line = ["mkfs.ext4", "-q", new] if is_empty else ["cp", "--sparse=always", image, new]
+        subprocess.run(line, check=True, capture_output=True)
+        new.replace(image)
+        self.run("umount", "--lazy", drive)
+        self.run("mount", "-o", "loop", image, drive)
+
     def fill(self, drive):
         """Take all free space, to the last byte. Returns the file that has it."""
         assert drive in self._mounted

@@ -48,7 +48,7 @@ def wait_refused_deletion(folder):
 
 
 @pytest.mark.parametrize("case", [pytest.param("kept", marks=pytest.mark.guarantee), "recovered", "late", "given up"])
-def test_an_older_image_of_the_system_drive_frees_nothing(case):
+def test_an_older_image_of_the_system_drive_serves_and_frees_nothing(case):
     with folders.short_folder(folders.DISK) as system, folders.short_folder("/dev/shm") as drives:
         disks, objects = [drives / "a", drives / "b"], {f"/default/{n}": random_bytes(9000 << 4 * n) for n in range(3)}
         folder = init_cluster(system / "c", ClusterOptions(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
@@ -71,8 +71,8 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
                 status_with(folder, "no space is freed for up to a day")
             (drives / "away").rename(disks[0])
         with started(folder, code=None) as (http, _):
-            wait_refused_deletion(folder)
-            status = status_with(folder, "so no space is freed")
+            status = status_with(folder, "so nothing is served")
+            assert [http.s3(method, "/default/0").status for method in ("GET", "PUT")] == [503, 503]
             if case == "given up":
                 trilith("check", folder, "--repair", code=None)
                 assert [{*live_chunk_names(disk)} for disk in disks] == stored

@@ -115,9 +115,6 @@ def test_the_survivor_of_two_folders_has_everything(folder, lost):
     user = filled(*folders)
     for node in folders[lost].glob("*-[0-9]"):  # the settings stay
         shutil.rmtree(node)
-    if lost == 0:
-        assert f"recover {folders[1]} --new-drive {folders[0]}`" in refusal(*folders)
-        trilith("recover", folders[1], "--new-drive", folders[0], "--yes")
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS, user)
         server.wait_ok()

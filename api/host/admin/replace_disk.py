@@ -103,7 +103,7 @@ def replace_disk(
             await admin.nodes.wait_for_first_status(name)
         if (found := current_disk_id(admin, name)) is None:
             raise Unavailable("NotStarted", f"the new disk was created; start {name}, and run this command again")
-        await apply_disk_replacement(admin, planned, found, lose_chunks=lose_chunks)
+        await _retry_while_read_only(partial(apply_disk_replacement, admin, planned, found, lose_chunks=lose_chunks))
         return found
 
     observer.result_line(
@@ -120,6 +120,19 @@ def replace_disk(
             "keep the old disk until the status is ok, because the other replicas are verified only when they are "
             "copied"
         )
+
+
+async def _retry_while_read_only(change: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a change for a moment while it is refused. The member of a two-drive server accepts changes again only
+    once it has read the new disk."""
+    until = trio.current_time() + SPAWN_TIMEOUT_S
+    while True:
+        try:
+            return await change()
+        except Unavailable as error:
+            if error.code != "DriveReadOnly" or trio.current_time() >= until:
+                raise
+        await trio.sleep(POLL_S)
 
 
 def pid_file(config: Config, node: ChunkdConfig) -> Path:

@@ -31,11 +31,11 @@ from api.host.folders.own_files import (
 )
 from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
-from cluster.disk import is_same_file, sync_directory
+from cluster.disk import Disk, is_same_file, sync_directory
 from cluster.errors import Refused
 from cluster.host_files import COPY_FILE, WRAPPED_FILES
 from cluster.installed import VersionReplaced
-from cluster.limits import DRIVE_GIVE_UP_S, UNIX_PATH_BYTES_MAX
+from cluster.limits import DRIVE_GIVE_UP_S, MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
@@ -49,10 +49,12 @@ from cluster.volumes import (
     volume_of_folder,
 )
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
+from metaraft.mirror.pair_records import MemberLineage, find_complete_mirrors, read_lineage
 
 CANCELLED_FILE = "cancelled"
 """The file that marks a drive whose addition or replacement was cancelled. The server does not use such a drive."""
 
+_NEW_MEMBER_BYTES = 64 * MIB  # what a new member preallocates, and its journal
 _NODE_FOLDER_NAME = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET_FILE_NAME = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
 _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
@@ -78,6 +80,11 @@ class FolderScan:
     """The members whose replacement is not finished."""
     has_foreign_files: bool = False
     is_cancelled: bool = False
+    lineage: MemberLineage = field(default_factory=MemberLineage)
+    """The lineage of the folder's member, if the folder has exactly one."""
+    complete_mirrors: frozenset[tuple[str, int]] = frozenset()
+    """The cluster id and the slot of each member that a failover could build in this folder."""
+    has_space_for_failover: bool = False
 
     @property
     def device(self) -> str:
@@ -421,7 +428,22 @@ def _scan_folder(folder: Path) -> FolderScan:
     scan = FolderScan(
         identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing, is_foreign
     )
-    return replace(scan, is_cancelled=CANCELLED_FILE in names and (folder / CANCELLED_FILE).is_file())
+    scan = replace(scan, is_cancelled=CANCELLED_FILE in names and (folder / CANCELLED_FILE).is_file())
+    with suppress(OSError):
+        scan = _with_pair_records(folder, scan)
+    return scan
+
+
+def _with_pair_records(folder: Path, scan: FolderScan) -> FolderScan:
+    members = scan.nodes - scan.disks.keys()
+    mirrors = [one.folder for inner in scan.disks for one in find_complete_mirrors(folder / inner)]
+    needed_bytes = sum(file.stat().st_size for one in mirrors for file in one.path.iterdir()) + _NEW_MEMBER_BYTES
+    return replace(
+        scan,
+        lineage=read_lineage(folder / min(members)) if len(members) == 1 else MemberLineage(),
+        complete_mirrors=frozenset((one.cluster_id, one.slot) for one in mirrors),
+        has_space_for_failover=bool(mirrors) and Disk().total_and_free_bytes(folder)[1] >= needed_bytes,
+    )
 
 
 def _folder_to_scan(folder: Path) -> Path:

@@ -15,7 +15,7 @@ block.
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from api.client.known_clusters import remember_cluster
 from api.host.folders import forks
+from api.host.folders.failover import contents_after_failover
 from api.host.folders.folder import CANCELLED_FILE, HostFolder
 from api.host.folders.mount_records import describe_missing_mount, record_mount
 from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
@@ -412,7 +413,8 @@ class FolderSet(ExitStack):
     def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
             return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
-        if one.is_detached or self.has_quorum_on_working_drives:
+        can_fail_over = any(other.scan.has_space_for_failover and not other.problem for other in self.folders)
+        if one.is_detached or self.has_quorum_on_working_drives or can_fail_over:
             return "Unmount it, and mount an empty drive in its place"
         return (
             "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
@@ -434,7 +436,7 @@ class FolderSet(ExitStack):
     def recovery_command(self) -> str:
         """Return the `trilith recover` command that rebuilds a cluster from the data left in the folders. Does not
         block."""
-        if (record := decode_standby_record(self._copy.files.get(STANDBY_FILE))) and record.is_standby:
+        if self._is_standby:
             return "`trilith standby add NAME` at the primary, and start with the new token and --discard-newer"
         found = [one for one in self.folders if one.scan.disks] or self.folders
         disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
@@ -519,7 +521,7 @@ class FolderSet(ExitStack):
         if not self.is_server:
             return
         config, first = self.config, dict[str, Path]()
-        contents = {one.path: self._contents(one) for one in self.folders}
+        contents = {one.path: found for one, found in self._all_contents().items()}
         for path, found in contents.items():
             for name in found.nodes:
                 if first.setdefault(name, path) != path:
@@ -587,6 +589,14 @@ class FolderSet(ExitStack):
         if copy is None or config is None or config.cluster_id != self.config.cluster_id:
             return False
         return not forks.includes_majority_generation(self._copy, copy)
+
+    def _all_contents(self) -> Mapping[HostFolder, FolderContents]:
+        found = {one: self._contents(one) for one in self.folders}
+        return found if self._is_standby else contents_after_failover(self.config, found)
+
+    @property
+    def _is_standby(self) -> bool:
+        return bool((record := decode_standby_record(self._copy.files.get(STANDBY_FILE))) and record.is_standby)
 
     def _contents(self, one: HostFolder) -> FolderContents:
         return (
@@ -678,7 +688,8 @@ class FolderSet(ExitStack):
             stored = [one for one in self.used_folders if not one.problem and one not in busy]
             nodes = {name for name in self._placement.locations if self.folder_of_node(name) in stored}
             members = {node.name for node in self.config.member} & self._placement.locations.keys()
-            if 2 * len(members & nodes) > len(members):
+            is_half_of_pair = len(members) == 1 and len(self._nodes_by_folder) == 2 and len(stored) < 2
+            if 2 * len(members & nodes) > len(members) and not is_half_of_pair:
                 self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
                 for access in [one.writing.start(partial(one.write_cluster_copy_file, self._copy)) for one in stored]:
                     access.wait(HANG_TIMEOUT_S)
@@ -704,7 +715,9 @@ class FolderSet(ExitStack):
         if self.is_server:
             config = self.config
             nodes: list[Server] = [*config.chunkd, *config.member]
-            found = locate_nodes(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
+            found = locate_nodes(
+                nodes, self._copy.places, {str(one.path): its for one, its in self._all_contents().items()}
+            )
             # With `trilith up --disk`, the cluster folder may contain the configuration but no disk.
             plain = {str(one.path) for one in self._cluster_folders() if one.scan.config and not one.scan.disks}
             plain &= {*found.spare}

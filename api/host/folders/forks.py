@@ -4,7 +4,8 @@ its own.
 * Each start, each clean stop and each change of the configuration or key files creates a new generation of
   `cluster.copy`. A copy lists the generations before it. A folder **knows** the generations that its copy lists.
 * A generation is **settled** once the folders of a majority of the members have stored it. A server needs such a
-  majority to run, so every later copy of the same history knows that generation.
+  majority to run, so every later copy of the same history knows that generation. A single member on two folders needs
+  both, because either folder can run alone.
 * So two folders have different histories if neither knows the settled generation of the other. A folder also
   contradicts a copy if that copy lists the folder as a witness of the settled generation, and the folder does not know
   that generation.
@@ -19,6 +20,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from api.host.folders.failover import has_replaced_member
 from api.host.folders.folder import FolderScan, HostFolder
 from api.host.folders.own_files import HostFilesCopy
 lazy from metaraft.recovery.sources import find_metadata_sources
@@ -80,7 +82,7 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
     written no new generation (version) of `cluster.copy` since it was copied, so only its metadata shows that it kept
     running. Blocks; call it in a thread.
     """
-    copies = {one: one.scan.copy for one in folders if one.scan.copy}
+    copies = {one: one.scan.copy for one in folders if one.scan.copy and not has_replaced_member(one, folders)}
     newer = [one for one, copy in copies.items() if includes_majority_generation(copy, chosen)]
     older = [one for one, copy in copies.items() if one not in newer and includes_majority_generation(chosen, copy)]
     if len(older) < len(newer):

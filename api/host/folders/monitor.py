@@ -9,6 +9,7 @@ drives.
 * If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
   replaces it. That task runs the same checks as the operator's commands, so it never drops a last replica or loses the
   quorum.
+* If the member of a two-drive server gets another folder, it is restarted there (`api.host.folders.failover`).
 * If the operator cancels a change of the drives, the task that makes the change is stopped (`api.host.admin.cancel`).
 * A server that cannot serve without an operator's help exits. Under `trilith up`, the health checks fail instead.
 """
@@ -81,6 +82,7 @@ class FolderMonitor:
         self._config = config
         self._published_findings: list[FolderFinding] | None = None
         self._drives: dict[str, object] = {}
+        self._member_folders = self._folders_of_members()
         self._retried: set[str] = set()
         self._healthy_processes: dict[str, object] = {}  # by node name, the process that was last found to be healthy
         self._failed_replacements: dict[str, FolderFinding] = {}  # the nodes whose replacement has failed
@@ -117,6 +119,7 @@ class FolderMonitor:
                 if is_due or await trio.to_thread.run_sync(folders.needs_refresh):
                     await trio.to_thread.run_sync(self._refresh)
                 must_move = is_down and await trio.to_thread.run_sync(self._needs_work_folder)
+                self._restart_moved_member(nursery)
                 self._react_to_drive_changes()
                 self._stop_cancelled_task()
                 await self._publish_findings(cause := self._reason_host_cannot_serve())
@@ -183,6 +186,18 @@ class FolderMonitor:
         ):
             return False
         return not folders.can_run_without_work_folder()
+
+    def _folders_of_members(self) -> dict[str, HostFolder | None]:
+        members = self._folders.config.member if self._folders.is_server else ()
+        return {node.name: self._folders.folder_of_node(node.name) for node in members}
+
+    def _restart_moved_member(self, nursery: trio.Nursery) -> None:
+        before, self._member_folders = self._member_folders, self._folders_of_members()
+        if len(before) == 1 and before.keys() == self._member_folders.keys() and before != self._member_folders:
+            for child in (one for one in self._supervisor.children if one.name in before and not one.paused):
+                child.failed_starts = 0
+                child.start_requested.set()
+                nursery.start_soon(self._supervisor.end_process, child)
 
     def _react_to_drive_changes(self) -> None:
         """Restart the nodes of a drive that works again, and stop waiting for the nodes of a drive that hangs."""

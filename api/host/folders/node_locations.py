@@ -79,7 +79,14 @@ def locate_nodes(
         if holders:
             folder = previous[name].folder if name in previous and previous[name].folder in holders else holders[0]
             locations[name] = NodeLocation(folder, given[folder].nodes[name], given[folder].mount)
-    successors = {previous[name].folder: one.folder for name, one in locations.items() if name in previous}
+    # A disk identifies its folder. A member beside a disk does not, because a failover may have moved it there.
+    disks = {node.name for node in nodes if isinstance(node, ChunkdConfig)} & locations.keys() & previous.keys()
+    with_disk = {locations[name].folder for name in disks}
+    successors = {
+        previous[name].folder: one.folder
+        for name, one in locations.items()
+        if name in disks or (name in previous and one.folder not in with_disk)
+    }
     if any(old != new for old, new in successors.items()):
         outside = (node for node in nodes if node.name not in previous and Path(node.directory).is_absolute())
         previous |= {node.name: NodeLocation(node.directory, ".") for node in outside}

@@ -15,6 +15,7 @@ from cluster.host_files import BACKUP_PASSWORD_FILE
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import SECOND_WRITER, BackupRecord, BackupRun, BackupSchedule
+from metaraft.protocol.messages import MIRROR_UNAVAILABLE
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import ListBackups
 
@@ -69,7 +70,9 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Add the state of the backups to each destination to the status report."""
     found = await survey.calls.read(ListBackups())
     now_ms = found.now_ms
-    if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
+    if any(
+        one.role == "leader" and (one.drive_fault or one.refusal == MIRROR_UNAVAILABLE) for one in survey.facts.members
+    ):
         now_ms = max(now_ms, int(1000 * time.time()))  # the cluster's clock stops while the metadata is read-only
     survey.facts.backups = facts = [_build_backup_status(record, now_ms) for record in found.records]
     report.add_metrics(_CLUSTER_METRICS, [facts])

@@ -58,7 +58,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         members = worst_losses(
             drive for member in survey.members if (drive := survey.memory.drives.get(member.slot)) and drive in drives
         )
-        one.may_need_recovery = bool(describe_metadata_risk(members, len(survey.members), one.survives_disks))
+        risk = describe_metadata_risk(members, len(survey.members), one.survives_disks)
+        one.may_need_recovery = bool(risk) and not survey.is_member_paired
     facts.usable_bytes = first.usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")

@@ -1,14 +1,16 @@
 """The status section for this host's folders, as its supervisor reports them (`api.host.folders`)."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from api.operator.schema import StatusFacts
 from api.operator.status.report import RootCause, SectionReport, StatusInputs
+from cluster.config import Config
 from cluster.local.change_waits import ChangeWait, read_change_wait
 from cluster.local.server_layout import default_redundancy
-from cluster.work_folder import KEEP_DRIVE, UNCHECKED_DRIVE_REMEDY, FolderFinding
+from cluster.work_folder import KEEP_DRIVE, UNCHECKED_DRIVE_REMEDY, FolderFinding, server_folders
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
@@ -30,6 +32,14 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
         )
         if wait.needs_operator:  # a separate problem, because progress sends no alert
             report.add("degraded", f"the change of the drives is waiting for {wait.text}", *wait.words)
+
+
+def current_member_folders(config: Config) -> dict[tuple[str, str], str]:
+    """Return the folder of a server's only member, by host and name. A failover may have changed it since the other
+    nodes have read the configuration."""
+    found = server_folders(config.base) if len(config.member) == 1 else ()
+    names = {node.name for node in config.member}
+    return {("", name): str(Path(one.path, name)) for one in found for name in names.intersection(one.nodes)}
 
 
 def mark_nodes_on_failed_drives(facts: StatusFacts, problems: list[FolderFinding]) -> None:

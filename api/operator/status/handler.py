@@ -305,6 +305,7 @@ class StatusReader:
             chunkd.host = memory.hosts[chunkd.name] = chunkd.host or memory.hosts.get(chunkd.name, "")
         polled = [(chunkd, node.status.pollers) for chunkd, node in zip(chunkds, daemons, strict=True) if node.status]
         memory.folders |= {(one.host, name): path for one, pollers in polled for name, path in pollers.folders.items()}
+        memory.folders |= folders.current_member_folders(config)
         memory.commands |= {one.host: pollers.command for one, pollers in polled if pollers.command}
         memory.disk_drives |= {node.name: node.status.volume.drive_name for node in daemons if node.status}
         for one in chunkds:

@@ -12,7 +12,7 @@ from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.map_use import MAP_WARNING_PERCENT, describe_map_usage
-from metaraft.protocol.messages import MemberStatus, Role
+from metaraft.protocol.messages import MIRROR_UNAVAILABLE, MemberStatus, Role
 
 _TERM: MetricDefinition[MemberFacts] = (
     "trilith_leader_term",
@@ -72,8 +72,8 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the loss of the quorum, each faulty member, and the member metrics."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
-    if survey.is_upgrading:
-        pass  # the section `level` says why nothing is served
+    if survey.is_upgrading or survey.is_outdated:
+        pass  # the section `level` or `mirrors` says why nothing is served
     elif survey.space is None and len(facts.members) == 1:
         report.add("unavailable", "the only metadata member is not available", is_effect=True)
         if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
@@ -92,7 +92,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 "first start the other members; run a recovery only if most of them are permanently lost",
                 "recover",
             )
-    elif leaders and leaders[0].drive_fault:
+    elif leaders and (leaders[0].drive_fault or leaders[0].refusal == MIRROR_UNAVAILABLE):
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
     elif _members_lack_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
@@ -171,7 +171,7 @@ def _report_member_faults(
         add(text, "process", "restart", name, *force, passing=passing, is_effect=member.joining)
     elif member.drive_fault:
         add(f"{name}: {member.shortage}", cause=RootCause(name, [name]))
-    elif member.refusal:
+    elif member.refusal not in ("", MIRROR_UNAVAILABLE):
         add(f"{name}: {member.shortage or member.refusal}")
     if is_learner and not member.joining:
         add(

@@ -5,7 +5,7 @@ from functools import partial
 from typing import get_args
 
 from api.core.data.layout import group_by
-from api.operator.schema import MemberFacts
+from api.operator.schema import MemberFacts, Severity
 from api.operator.status.report import FAILING_S, SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.messages import MirrorState, MirrorStatus
@@ -64,26 +64,28 @@ def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Sec
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
         add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list", is_effect=True)
     if (repaired := mirror.mended) and abs(time.time() - repaired.time_ms / 1000) < REPAIRED_S:
-        text = repaired.describe(name) + ("" if repaired.is_copy else "; check its drive")
-        is_plain = repaired.is_copy and not repaired.doubt
+        text = repaired.describe(name) + ("" if repaired.is_copy or repaired.is_failover else "; check its drive")
+        is_plain = (repaired.is_copy or repaired.is_failover) and not repaired.doubt
         report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=repaired.time_ms)
 
 
 def _report_newer_metadata_on_drives(survey: StatusInputs, report: SectionReport) -> None:
-    """Report that no space is being freed because a drive has, or may have, a newer state of the metadata.
+    """Report that nothing is served or no space is freed, because a drive has, or may have, newer metadata.
 
     The status entry states the reason, and both ways to resolve it.
     """
     members = survey.facts.members
+    effect = "nothing is served" if survey.is_outdated else "no space is freed"
+    severity: Severity = "unavailable" if survey.is_outdated else "degraded"
     for member in members:
         for folder in member.mirror.ahead if member.mirror else ():
             text = (
                 f"the folder of {member.name} was rolled back, or a drive is from a copy of the cluster that was "
-                f"started. The mirror {folder} has changes that {member.name} lacks, so no space is freed: to discard "
+                f"started. The mirror {folder} has changes that {member.name} lacks, so {effect}: to discard "
                 "the changes, delete that mirror; to use them instead of the member's state, "
                 "stop the cluster and recover"
             )
-            report.add("degraded", text, "recover", "--from", folder, host=member.host, node=member.name)
+            report.add(severity, text, "recover", "--from", folder, host=member.host, node=member.name)
     unsure = [one for one in members if one.role == "unreachable" or (one.mirror and one.mirror.awaited)]
     disks = sorted({disk for one in unsure if one.mirror for disk in one.mirror.awaited})
     if disks and 2 * len(unsure) >= len(members):

@@ -2,7 +2,7 @@
 
 The cluster survives the loss of a host, a drive or a zone if all of these hold:
 
-* A majority of the members remains.
+* A majority of the members remains, or the only member is paired with its mirror (`metaraft.mirror.pair`).
 * No write can be acknowledged by the lost disks alone (`metaraft.protocol.zones`).
 * The remaining disks can acknowledge a write.
 * The lost disks have at most m fragments of any stripe.
@@ -33,6 +33,8 @@ from cluster.work_folder import server_folders
 from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import ErasureCoded, Replicated, Scheme, SpaceInfo, scheme_for_part
 from metaraft.protocol.zones import Zones
+
+PAIR_TOLERANCE = "survives the loss of either drive, but writes stop until that drive is replaced"
 
 _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 
@@ -112,7 +114,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         for name in one.nodes
     }
     without_weight = frozenset(one.disk_id for one in space.disks if not one.weight)
-    cluster = replace(cluster, without_weight=without_weight, folders=folders)
+    cluster = replace(cluster, without_weight=without_weight, folders=folders, is_paired=survey.is_member_paired)
     facts.protection = assess_failure_tolerance(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
@@ -233,6 +235,8 @@ class ClusterLayout:
     """The disks that get no new chunks, such as the disk on a server's metadata SSD."""
     folders: Mapping[str, str] = field(default_factory=dict)
     """By node name, the folder of a server that contains the node."""
+    is_paired: bool = False
+    """Whether the only member's mirror replaces it after the loss of its drive."""
 
     @property
     def replicated_schemes(self) -> list[Scheme]:
@@ -257,7 +261,8 @@ class ClusterLayout:
         """Return the reason why the cluster does not survive the loss of these members and disks, or the empty
         string."""
         members = [site for site in lost if not site.disk_id]
-        if 2 * len(members) >= len(self.members):
+        is_replaced = self.is_paired and any(one not in lost for one in self.disks)
+        if 2 * len(members) >= len(self.members) and not is_replaced:
             return f"the metadata has no quorum without {join_names([site.name for site in members])}"
         disks = {site.disk_id: site.name for site in lost if site.disk_id}
         pools = {site.disk_id: site.pool for site in self.disks if site.pool}
@@ -303,6 +308,8 @@ def assess_failure_tolerance(
         lines += _describe_loss_tolerance("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
             drive_lines = [*_describe_drive_loss(drives, drive_harms, cluster.folders, is_spread=len(hosts) > 1)]
+            if cluster.is_paired and len(drives) == 2:
+                drive_lines = [PAIR_TOLERANCE]
             lines += drive_lines
         lines += _describe_zone_loss(cluster, len(hosts))
     lines += _describe_coding_tolerance(cluster)

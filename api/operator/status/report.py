@@ -197,6 +197,17 @@ class StatusInputs:
         return [status for status in self.statuses if status.state != "read_only"]
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether the leader serves nothing because a mirror is newer than the metadata."""
+        is_refused = self.space is None and self.facts.leader is not None
+        return is_refused and any(one.mirror and one.mirror.ahead for one in self.members)
+
+    @property
+    def is_member_paired(self) -> bool:
+        """Whether the only member commits together with its mirror, which replaces it if its drive is lost."""
+        return any(one.mirror and one.mirror.is_paired for one in self.members)
+
+    @property
     def limits_for_usable_space(self) -> Limits:
         """The limits whose reserves the usable space excludes on each disk.
 

@@ -6,6 +6,7 @@
 """
 
 from api.operator.schema import ClassFacts, ProtectionFacts, StatusFacts, ToleranceFacts
+from api.operator.status.protection import PAIR_TOLERANCE
 from cluster.text import plural
 
 
@@ -28,6 +29,8 @@ def describe_tolerance(
     drives = storage_class.survives_drives
     risk = "the metadata may need recovery" if storage_class.may_need_recovery else "writes may stop"
     objects = f"; objects survive losing {plural(drives, 'drive')}, but {risk}"
+    if protection.drive_risk == PAIR_TOLERANCE and drives and not is_impaired:
+        return ToleranceFacts("any one drive", "without losing data, but writes stop until that drive is replaced")
     if not protection.survives_drive and not protection.survives_host:
         reason = protection.drive_risk or "one failed drive can lose data or stop the cluster"
         is_proven = bool(drives and protection.drive_risk) and not is_impaired

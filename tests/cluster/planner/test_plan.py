@@ -253,13 +253,27 @@ def test_a_new_server_serves_and_has_nothing_to_improve(server):
 
 
 @given(new_servers())
-def test_an_ssd_gets_a_member_and_its_loss_leaves_a_majority(server):
+def test_an_ssd_gets_a_member_and_its_loss_leaves_a_majority_or_a_complete_mirror(server):
     large = [one for one in server.drives if one.total_bytes > 4 * GIB]
     ssds = [one for one in large if server.is_ssd(one)]
     assume(0 < len(ssds) < len(large))
-    assert sum(one.members for one in server.drives) == 3
+    assert server.is_pair or sum(one.members for one in server.drives) == 3
     assert all(one.members <= 1 for one in ssds)
     assert sum(one.members for one in server.drives if server.is_ssd(one)) >= min(3, len(ssds))
+
+
+@pytest.mark.parametrize("words", ["100 100", "100s 100", "100 100s"])
+def test_two_drives_with_all_objects_need_no_recovery(words):
+    server = started(words)
+    assert sorted(roles(server).split()) == ["o", "om"]
+    text = describe_protection(server)
+    assert text == "objects survive the loss of any one drive; writes stop while a drive is missing"
+
+
+def test_an_ssd_and_a_hard_drive_with_three_members_are_offered_a_single_one():
+    server = started("100s 100")
+    plan = plan_improvement(replace(server, drives=(server.drives[0], replace(server.drives[1], members=2))))
+    assert (roles(plan.before), roles(plan.after), is_noticeably_better(plan)) == ("om omm", "om o", True)
 
 
 @given(new_servers(most=6))
@@ -415,5 +429,5 @@ def test_a_takeover_has_the_parity_of_minio_as_far_as_the_drives_allow(words, ch
 def test_the_protection_names_each_loss_that_the_members_do_not_survive(server):
     text, members = describe_protection(server), [one.members for one in server.drives]
     lost = max(map(sum, combinations(members, server.default.parity)))
-    assert ("trilith recover" in text) == (2 * lost >= sum(members))
+    assert ("trilith recover" in text) == (2 * lost >= sum(members) and not server.is_pair)
     assert "backup" in text or lost < sum(members) or max(members) == lost

@@ -3,7 +3,7 @@
 import errno
 import shutil
 import threading
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,29 +13,26 @@ from msgspec.structs import replace
 
 from cluster.backoff import Backoff
 from cluster.disk import Disk as Files
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.limits import KIB, MIB
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.setup import decode_host_config_backup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
-from metaraft.backup.backup_file import verify_backup_file
 from metaraft.journal.records import HEADER_BYTES
-from metaraft.mirror import drive, keeper, newer_state, verification
+from metaraft.mirror import drive, keeper, newer_state, synchronous, verification
 from metaraft.mirror.reader import find_mirrors
 from metaraft.mirror.writer import MirrorMetadata, write_mirror_metadata
-from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
+from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.named_keys import RemoveNamedKey
 from metaraft.protocol.commands.steward import Touch
-from metaraft.protocol.model import Disk
-from metaraft.rows.lmdb import DATA_FILE
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.snapshot.copier import DatabaseCopy
-from metaraft.storage.database import Store
-from tests.folders import short_folder
-from tests.metaraft.cluster import SMALL, cluster_folder, members_of, soon
+from tests.metaraft.cluster import SMALL, soon
 from tests.metaraft.metadata import disk_id
-from tests.metaraft.mirror.drives import COPY_BASE, Drives, add_disk, label
+from tests.metaraft.mirror.drives import COPY_BASE, Drives, label
+from tests.metaraft.mirror.hosts import flip, host_with, replayed
 from tests.polling import until
 
 SHORT_LOG = replace(SMALL, journal_segment_bytes=64 * KIB, journal_tail_bytes=256 * KIB)
@@ -46,73 +43,6 @@ def drives(monkeypatch):
     monkeypatch.setattr(drive, "BACKOFF", Backoff(0.5, 1.0))
     yield (found := Drives(monkeypatch))
     found.heal()
-
-
-class Host:
-    def __init__(self, config):
-        self.config = config
-        self.members = self.client = None
-        self._changes = 0
-
-    @property
-    def member(self):
-        return self.members.running[1]
-
-    def disk(self, number):
-        return Path(self.config.base, f"chunk-{number}")
-
-    def add_disk(self, number, cluster_id=None):
-        add_disk(self.config, number, cluster_id)
-
-    async def commit(self, command):
-        await self.client.commit(command, deadline=soon())
-
-    async def change(self):
-        self._changes += 1
-        await self.commit(RegisterDisk(Disk(disk_id(1), "chunk-1", "zone", self._changes)))
-
-    async def status(self, accept):
-        return await until(self.member.mirror.status, accept)
-
-    async def mirrored(self, number=1, *, instead_of=None):
-        """Make a change, wait until the only mirror of a disk has it, and compare the rows that the mirror gives."""
-        await self.status(lambda one: one.disk == f"chunk-{number}" and one.folder != str(instead_of))
-        await self.change()
-        index = self.member.journal.last_index
-        await self.status(lambda one: one.last_index == index == self.member.store.applied and not one.problem)
-        await until(lambda: len(mirror_folders(self.disk(number))) == 1)
-        [mirror] = find_mirrors(self.disk(number))
-        assert replayed(mirror) == self.member.store.summarize().set_hash
-        return mirror
-
-    async def restart(self):
-        await self.members.stop(1)
-        await self.members.start(1)
-
-
-def replayed(mirror):
-    verify_backup_file(mirror.base_file)
-    with short_folder() as folder:
-        shutil.copy(mirror.base_file, folder / DATA_FILE)
-        with closing(Store.open(folder, cluster_id=mirror.cluster_id, limits=SMALL)) as store:
-            store.apply(list(mirror.entries()))
-            return store.summarize().set_hash
-
-
-def flip(file, position):
-    with file.open("r+b") as opened:
-        opened.seek(position)
-        opened.write(bytes([file.read_bytes()[position] ^ 1]))
-
-
-@asynccontextmanager
-async def host_with(disks, *, members=1, limits=SMALL):
-    with cluster_folder(members=members, limits=limits) as config:
-        host = Host(config)
-        for number in range(1, disks + 1):
-            host.add_disk(number)
-        async with members_of(config) as (host.members, host.client):
-            yield host
 
 
 async def test_routine_entries_wait_for_a_change_or_a_stop_and_a_restart_continues(drives):
@@ -323,7 +253,8 @@ async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(dri
 
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["base", "entries"])
-async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, drives, monkeypatch):
+async def test_a_hanging_drive_holds_back_one_request_but_no_log_and_no_stop(file, drives, monkeypatch):
+    monkeypatch.setattr(synchronous, "WAIT_S_MAX", 0.0)
     monkeypatch.setattr(drive, "DRIVE_GIVE_UP_S", 3600.0)
     monkeypatch.setattr(keeper, "STOP_TIMEOUT_S", 0.01)
     monkeypatch.setattr("metaraft.server.member.STATUS_EXCHANGE_INTERVAL_S", 0.05)
@@ -496,7 +427,7 @@ async def test_a_member_from_a_fork_neither_continues_nor_removes_the_mirror_of_
         assert replayed(mirror) == rows
 
 
-async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(tmp_path):
+async def test_a_member_that_was_set_back_serves_nothing_until_the_newer_mirror_is_deleted(tmp_path):
     async with host_with(1, limits=replace(SHORT_LOG, preallocate_bytes=4 * MIB)) as host:
         await host.members.stop(1)
         shutil.copytree(folder := host.config.path("meta-1"), tmp_path / "image")
@@ -507,11 +438,17 @@ async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(t
         shutil.move(tmp_path / "image", folder)
         for _ in range(2):
             await host.members.start(1)
+            for request in (host.change, lambda: host.client.read(GetSpace(), deadline=soon())):
+                with pytest.raises(Unavailable, match="older than a mirror"):
+                    await request()
             await host.status(lambda one: one.state == "current" and one.ahead == (str(mirror.folder),))
-            for _ in range(5):
-                await host.change()
             await host.members.stop(1)
         assert replayed(mirror) == rows
+        await host.members.start(1)
+        await host.status(lambda one: one.ahead)
+        shutil.rmtree(mirror.folder)
+        await until(lambda: not host.member._guard.check_command())
+        await host.mirrored()
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import pytest
 
 from cluster.errors import Corrupt, Refused, Unavailable
 from metaraft.mirror.newer_state import NewerMirrorTracker
+from metaraft.mirror.pair_records import Partner, write_partner
 from metaraft.mirror.writer import read_mirror_metadata
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import EntrySpan, LogPosition, join_spans_into_continuous_log
@@ -98,6 +99,15 @@ def test_a_lost_end_of_the_journal_comes_from_the_mirror_and_is_reported_as_unpr
         hashes, repaired = started(history.root)
         assert hashes == {history.hashes[history.index]}
         assert "later changes may have been lost" in repaired.doubt
+
+
+def test_the_journal_adopts_the_last_write_of_the_mirror_without_a_repair():
+    with history_of() as history:
+        write_partner(history.root / "meta-1", Partner("chunk-1", history.mirror.random))
+        image = history.files()
+        history.write(5)
+        history.return_bytes_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        assert started(history.root) == ({history.hashes[history.index]}, None)
 
 
 def test_a_mirror_of_another_history_continues_nothing():

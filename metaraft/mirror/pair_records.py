@@ -1,0 +1,114 @@
+"""The files that let either drive of a two-drive server serve without the other (`metaraft.mirror.pair`).
+
+    meta-N/partner          the member commits nothing that the named disk does not store too
+    mirrors/NAME/complete   this mirror has each entry that its member has committed
+    meta-N/replaces         a failover has built this member from the named mirror, in place of that mirror's member
+
+All functions block. A missing or damaged file counts as absent.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.disk import sync_directory, write_file
+from cluster.errors import UNDECODABLE
+from cluster.mirror_folders import MirrorFolder, mirror_folders
+from metaraft.storage.inodes import read_inode_id, read_volume_id
+
+_PARTNER, _COMPLETE, _REPLACES = "partner", "complete", "replaces"
+
+
+class Partner(msgspec.Struct, frozen=True):
+    """The disk on the other drive, and the random id of the member's mirror there. The id is empty after a failover."""
+
+    disk: str
+    mirror: str = ""
+
+
+class _CompleteRecord(msgspec.Struct, frozen=True):
+    identity: str
+    member_disk: str
+
+
+class CompleteMirror(NamedTuple):
+    """A mirror that each commit has waited for. `member_disk` names the disk on the drive of its member."""
+
+    folder: MirrorFolder
+    member_disk: str
+
+
+class MemberLineage(NamedTuple):
+    """The random ids of the mirror that a member waits for, and of the mirror from which a failover has built it."""
+
+    waits_for: str = ""
+    built_from: str = ""
+
+    def is_replaced_by(self, other: MemberLineage) -> bool:
+        """Return whether `other` has all that this member has committed, and may have committed more."""
+        return bool(self.waits_for) and self.waits_for == other.built_from
+
+
+def read_partner(member: Path) -> Partner | None:
+    """Read the partner of the member in a folder. Raises OSError if the drive fails."""
+    return _read(member / _PARTNER, Partner)
+
+
+def write_partner(member: Path, partner: Partner | None) -> None:
+    """Durably record or delete a member's partner. Raises OSError if the drive fails."""
+    if partner is None:
+        (member / _PARTNER).unlink(missing_ok=True)
+        sync_directory(member)
+    else:
+        write_file(member / _PARTNER, msgspec.json.encode(partner), 0o600)
+
+
+def read_lineage(member: Path) -> MemberLineage:
+    """Read the lineage of the member in a folder. Raises OSError if the drive fails."""
+    partner = read_partner(member)
+    return MemberLineage(partner.mirror if partner else "", _read(member / _REPLACES, str) or "")
+
+
+def record_failover(member: Path, source: CompleteMirror) -> None:
+    """Durably record in a new member's folder that it was built from a mirror. Raises OSError if the drive fails."""
+    write_file(member / _REPLACES, msgspec.json.encode(source.folder.random), 0o600)
+    write_partner(member, Partner(source.member_disk))
+
+
+def mark_complete(mirror: MirrorFolder, member_disk: str) -> None:
+    """Durably mark a mirror as complete. Raises OSError if the drive fails."""
+    record = _CompleteRecord(_identity_of(mirror), member_disk)
+    if _read(mirror.path / _COMPLETE, _CompleteRecord) != record:
+        write_file(mirror.path / _COMPLETE, msgspec.json.encode(record), 0o600)
+
+
+def unmark_complete(mirror: MirrorFolder) -> None:
+    """Durably remove the mark from a mirror. This needs no free space. Raises OSError if the drive fails."""
+    if mirror.path.exists():
+        (mirror.path / _COMPLETE).unlink(missing_ok=True)
+        sync_directory(mirror.path)
+
+
+def find_complete_mirrors(disk: Path) -> list[CompleteMirror]:
+    """Return the complete mirrors on a disk. Raises OSError if the drive fails.
+
+    A copy or snapshot of such a mirror is not complete, because no commit has waited for the copy.
+    """
+    records = ((one, _read(one.path / _COMPLETE, _CompleteRecord)) for one in mirror_folders(disk))
+    return [
+        CompleteMirror(one, record.member_disk)
+        for one, record in records
+        if record and not one.is_partial and record.identity == _identity_of(one)
+    ]
+
+
+def _identity_of(mirror: MirrorFolder) -> str:
+    return f"{read_volume_id(mirror.path)}.{read_inode_id(mirror.path)}"
+
+
+def _read[T](file: Path, kind: type[T]) -> T | None:
+    with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
+        return msgspec.json.decode(file.read_bytes(), type=kind)
+    return None
