@@ -273,6 +273,11 @@ def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[
         if policy := settings.documents.get("policy"):
             lines = import_bucket_policy(policy, name)[1]
             found.widened |= {f"the policy of {name}": why for why in lines if type(why) is Widening}
+        if found.is_for_takeover and settings.documents.get("replication"):
+            found.losses.add(
+                f"the replication of {name}",
+                "its target would get no more objects; set it up again with `trilith replication add`",
+            )
         if settings.unknown:
             found.losses.add(
                 f"settings of {name}", f"Trilith does not recognize the bucket settings {', '.join(settings.unknown)}"

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.migration.minio import run_server as command
 from api.migration.minio.drives import files, prefetch
+from api.migration.minio.drives import volume as drives_volume
 from api.migration.minio.drives.objects import MinioObject
 from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
@@ -125,6 +126,20 @@ def test_a_policy_that_may_allow_more_than_in_minio_needs_consent(volume, monkey
     )
     assert re.search(r"limits of policy lister: it may allow more.*WouldLoseData", volume.start(1), re.DOTALL)
     assert volume.copies == 0
+    volume.start(TRILITH_ACCEPT_LOSSES="1")
+
+
+def test_a_replication_does_not_end_without_consent(volume, monkeypatch):
+    stored = drives_volume.Volume.bucket_settings
+
+    def bucket_settings(self, name):
+        found = stored(self, name)
+        if name == "locked":
+            found.documents["replication"] = b"<ReplicationConfiguration><Rule/></ReplicationConfiguration>"
+        return found
+
+    monkeypatch.setattr(drives_volume.Volume, "bucket_settings", bucket_settings)
+    assert re.search(r"the replication of locked: .*WouldLoseData", volume.start(1), re.DOTALL)
     volume.start(TRILITH_ACCEPT_LOSSES="1")
 
 
