@@ -37,6 +37,7 @@ from cluster.identity import operator_identity
 from cluster.limits import KIB, MIB, Timings
 from cluster.local import create
 from cluster.log import log_only_errors
+from cluster.master_key import MasterKey
 from cluster.tasks import open_unwrapping_nursery
 from cluster.work_folder import work_folder_if_running
 from metaraft.protocol.client import MetaClient
@@ -191,9 +192,9 @@ class Cluster:
         WORLD.exit_callbacks.append(self._check_process_exit)
         NETWORK.send_keepalives()
 
-    def _dump_config_with_seed_settings(self, config: Config) -> str:
+    def _dump_config_with_seed_settings(self, config: Config, key: MasterKey | None = None) -> str:
         limits, timings = changed(config.limits, **self._limits), changed(config.timings, **self._timings)
-        return dump(changed(config, limits=limits, timings=timings, clock=self._clock))
+        return dump(changed(config, limits=limits, timings=timings, clock=self._clock), key)
 
     def _check_process_exit(self, process: Process) -> None:
         """Check an exited process: a node may fail only because of its drive, or because a fault has killed a process
