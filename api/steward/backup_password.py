@@ -11,7 +11,6 @@ All functions block.
 import hashlib
 import os
 import re
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -106,14 +105,16 @@ class BackupPassword:
         return _VERSION + self._salt + _suite().encrypt(keys.encode(), public, info=_CONTEXT)
 
 
-def unwrap_cluster_keys(wrapped: bytes, passwords: Iterable[str]) -> ClusterKeys | None:
-    """Return the cluster keys in the result of `BackupPassword.wrap`, or None if none of the passwords opens it."""
+def unwrap_cluster_keys(wrapped: bytes, password: str) -> ClusterKeys | None:
+    """Return the cluster keys in the result of `BackupPassword.wrap`, or None if the password does not open it."""
+    if not wrapped.startswith(_VERSION):
+        return None
     salt, sealed = wrapped[1 : 1 + _SALT_BYTES], wrapped[1 + _SALT_BYTES :]
-    for password in passwords if wrapped.startswith(_VERSION) else ():
-        with suppress(exceptions.InvalidTag):
-            plain = _suite().decrypt(sealed, _derive_key(password.encode(), salt), info=_CONTEXT)
-            return ClusterKeys.decode(plain.decode())
-    return None
+    try:
+        plain = _suite().decrypt(sealed, _derive_key(password.encode(), salt), info=_CONTEXT)
+    except exceptions.InvalidTag:
+        return None
+    return ClusterKeys.decode(plain.decode())
 
 
 def encode_password_file(password: str) -> bytes:

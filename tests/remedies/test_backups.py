@@ -376,3 +376,16 @@ def test_an_earlier_image_of_a_server_leaves_the_later_runs_alone():
     site.run("backup", "add", folder, "--take-over", "--keep=1")
     site.wait_ok()
     assert "newer" in site.run("backup", "ls", folder, "files", "--run", max(runs).name)
+
+
+@pytest.mark.simulated
+def test_a_cluster_from_a_run_with_a_replaced_password_gets_the_new_password():
+    (site := Site()).start()
+    folder = back_up(site, "--password-file", site.file("old", "replaced and forgotten"))
+    site.run("backup", "password", env=BACKUP_PASSWORD_ENV)
+    with site.stopped():
+        site.servers[0].drives[0].erase()
+        site.run("backup", "restore", folder, "--server", site.folder, env=BACKUP_PASSWORD_ENV)
+    site.wait_ok()
+    site.run("backup", "add", later := site.new_drive("later").folder / "b")
+    site.run("backup", "verify", later, env=BACKUP_PASSWORD_ENV)

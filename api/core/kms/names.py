@@ -11,7 +11,7 @@ from cluster.errors import Refused
 from metaraft.protocol.named_keys import DEFAULT_KEY
 
 CLUSTER_KEY_BACKUP_ADVICE = (
-    "encrypted objects are lost without cluster.key: keep a copy of that file away from the cluster"
+    "encrypted objects are lost without cluster.key; each backup contains it, so make one with `trilith backup add`"
 )
 
 _KEY_ID = re.compile(

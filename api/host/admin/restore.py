@@ -30,7 +30,13 @@ from api.host.backup.opening import (
     remove_abandoned_scratch_folders,
     scratch_folder,
 )
-from api.host.backup.passwords import BackupSecrets, has_keys_of_run, key_file_for_backup_file, locked_backup_error
+from api.host.backup.passwords import (
+    BackupSecrets,
+    has_keys_of_run,
+    keep_password_after_restore,
+    key_file_for_backup_file,
+    locked_backup_error,
+)
 from api.host.backup.verify import verify_run_content
 from api.host.backup.verify_metadata import (
     BackupContents,
@@ -223,6 +229,8 @@ class FullRestore:
                 )
                 record_restore_source(self.folder, destination.name)
                 self._initialize_cluster(origin, plan)
+                if keep_password_after_restore(load(self.folder / FILE_NAME), destination.password):
+                    self.observer.notice("the password that you gave is the backup password of the restored cluster")
         print_lost_access_keys([key for key in found.access_keys if not key.opens])
         self.observer.notice(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {format_run_time(run)}")
 

@@ -125,6 +125,7 @@ class Destination:
         self.lacks_key = False
         self.steps = 0
         self.key_files: set[str] = set()
+        self.password = ""  # the password that has opened the destination
         self._unwrapped: dict[str, ClusterKeys] = {}
         self._read_previous_cluster_keys()
 

@@ -20,9 +20,11 @@ from api.host.backup import blobs
 from api.host.backup.destination import Destination, RunManifest
 from api.host.first_start import ROOT_VARIABLES, read_root_key
 from api.operator.minio.config.variables import MinioVariables, read_docker_secret
-from api.steward.backup_password import BackupPassword, record_stored_tag, unwrap_cluster_keys
+from api.steward.backup_password import BackupPassword, encode_password_file, record_stored_tag, unwrap_cluster_keys
 from cluster.config import Config
-from cluster.errors import Corrupt, Refused
+from cluster.disk import write_file
+from cluster.errors import Corrupt, Refused, suppress_refused
+from cluster.host_files import BACKUP_PASSWORD_FILE
 from cluster.identity import read_cluster_keys, write_scratch_cluster_keys
 from cluster.local.sudo import readable_input_path
 from cluster.sealing import ClusterKeys, key_id
@@ -53,16 +55,16 @@ class BackupSecrets:
     tries_root: bool = False
     asks: bool = False
 
-    def attempts(self, *, has_key: bool) -> Iterator[list[str]]:
+    def attempts(self, *, has_key: bool) -> Iterator[str]:
         """Yield the passwords to try, until the caller stops. `has_key` means that the caller has a cluster key."""
         if self.password:
-            yield [self.password]
+            yield self.password
             return
         if self.tries_root:
-            yield _root_passwords_in_environment()
+            yield from _root_passwords_in_environment()
         if self.asks and not has_key and sys.stdin.isatty():
             with suppress(EOFError):
-                yield [getpass.getpass("Backup password, or root password: ").strip()]
+                yield getpass.getpass("Backup password, or root password: ").strip()
 
 
 NO_SECRETS = BackupSecrets()
@@ -116,16 +118,31 @@ def unlock_destination(destination: Destination, given: BackupSecrets) -> None:
     if given == BackupSecrets(given.key_file):
         return
     locked = [one for one in _list_files(destination) if bytes.fromhex(one["key"]) not in destination.keys]
-    for passwords in given.attempts(has_key=bool(destination.keys)) if locked else ():
-        opened = [
-            (one["cluster"], keys)
-            for one in locked
-            if (keys := unwrap_cluster_keys(_read_file(destination, one[0]), passwords))
-        ]
-        for cluster_id, keys in opened:
-            destination.add_unwrapped_keys(cluster_id, keys)
-        if opened:
+    for password in given.attempts(has_key=bool(destination.keys)) if locked else ():
+        for one in locked:
+            if keys := unwrap_cluster_keys(_read_file(destination, one[0]), password):
+                destination.add_unwrapped_keys(one["cluster"], keys)
+                destination.password = password
+        if destination.password:
             return
+
+
+def keep_password_after_restore(config: Config, password: str) -> bool:
+    """Make the password that has opened a backup the restored cluster's, and return whether that was a change.
+
+    An earlier run restores the password of its time, which the owner may have replaced and forgotten since.
+    """
+    if not password:
+        return False
+    current = BackupPassword.of_cluster(config)
+    # A server gets the root password in the environment again when it starts.
+    follows_root = config.is_server and password in _root_passwords_in_environment()
+    if (current and current.matches(password)) or (follows_root and not (current and current.source == "backup")):
+        return False
+    with suppress_refused("BadSecret"):  # the rules for a root password are wider
+        write_file(config.host_file(BACKUP_PASSWORD_FILE), encode_password_file(password), 0o600)
+        return True
+    return False
 
 
 def has_keys_of_run(destination: Destination, run: RunManifest) -> bool:
@@ -172,7 +189,7 @@ def key_file_for_backup_file(file: Path, given: BackupSecrets, folder: Path) -> 
     """
     if given.key_file is not None or not (wrapped := read_wrapped_cluster_keys(file)):
         return readable_input_path(given.key_file)
-    found = (unwrap_cluster_keys(wrapped, passwords) for passwords in given.attempts(has_key=False))
+    found = (unwrap_cluster_keys(wrapped, password) for password in given.attempts(has_key=False))
     keys: ClusterKeys | None = next(filter(None, found), None)
     if keys is None:
         return None

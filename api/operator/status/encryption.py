@@ -91,7 +91,7 @@ def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) ->
         disabled = f" ({facts.disabled} disabled)" if facts.disabled else ""
         outdated = f", {facts.outdated:,} to be rewrapped" if facts.outdated else ""
         counts = f"{plural(facts.keys, 'key')}{disabled} for {plural(facts.encrypted, 'object')}{outdated}"
-        report.add("fact", f"encryption: {counts}; they are lost without cluster.key, so keep a copy of that file")
+        report.add("fact", f"encryption: {counts}; they are lost without cluster.key, which each backup contains")
     if facts.cluster_key_on_data_drive:
         text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: set a master key"
         report.add("advice", text)

@@ -17,7 +17,7 @@ const keyPath = (name, rest = "") => `/operator/kms/${encodeURIComponent(name)}$
 const usersFromForm = (form) => form.get("users").split(/[\s,]+/).filter(Boolean);
 
 const ClusterKeyWarning = () => html`
-  <p class="problem"><${Icon} name="alert" /> Encrypted objects cannot be read without the file cluster.key. Keep a copy of that file outside the cluster.</p>
+  <p class="problem"><${Icon} name="alert" /> Encrypted objects cannot be read without the file cluster.key. Each backup contains it, so set up a backup.</p>
 `;
 
 const UsersField = ({ users = [] }) => html`
