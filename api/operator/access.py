@@ -53,6 +53,8 @@ from metaraft.protocol.iam.queries import (
     ListAccessKeys,
 )
 
+_OBJECT_TAGS = "s3:existingobjecttag/"
+
 
 def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
     """Return the routes that validate policies and explain authorization decisions."""
@@ -88,6 +90,9 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         check = _build_authorization_check(own.get("action", ""), own.get("resource", ""), request.context(conditions))
         document = await _read_policy_from_body()
         policy = parse(document, "bucket", check.bucket) if document else None
+        if policy is not None and check.key and any(key.startswith(_OBJECT_TAGS) for key in policy.condition_keys):
+            # A series of such policies would reveal the object's tags.
+            await access.authorizer.require("s3:GetObjectTagging", check.bucket, check.key, call, request.context())
         caller, remark = (
             await _caller_for_user(meta, own, call)
             if "user" in own

@@ -158,3 +158,17 @@ async def test_temporary_credentials_of_the_root_key_do_not_administer() -> None
                 "role"
                 in refused(await cluster.call("GET", path, key=key, app=app), 401, "InvalidCredentials")["message"]
             )
+
+
+async def test_explaining_a_draft_policy_reveals_no_tags_to_a_read_only_administrator() -> None:
+    on_tag = {"StringLike": {"s3:ExistingObjectTag/client": "a*"}}
+    draft = statement("Allow", "s3:GetObject", Principal="*", Resource="arn:aws:s3:::default/*")
+    path = "/access/explain?action=s3:GetObject&resource=default/k"
+    async with running_cluster() as cluster:
+        await cluster.put("/objects/k")
+        root = await root_of(cluster)
+        reader = await root.add_user("ann", "ClusterReadOnly")
+        assert (await reader.operate("POST", path, {"Statement": draft})).json["allowed"]
+        tagged = {"Statement": draft | {"Condition": on_tag}}
+        refused(await reader.operate("POST", path, tagged), 403, "AccessDenied")
+        assert not (await root.operate("POST", path, tagged)).json["allowed"]
