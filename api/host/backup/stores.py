@@ -310,7 +310,7 @@ class BucketStore(BackupStore):
 
 class _ThrottledBody:
     def __init__(self, pieces: Sequence[Buffer], allow: Callable[[int], int]) -> None:
-        self._left = deque(map(memoryview, pieces))
+        self._left = deque(memoryview(piece) for piece in pieces)
         self._allow = allow
 
     def read(self, size: int, /) -> bytes:
