@@ -60,6 +60,7 @@ from api.operator.edges import create_token, edges_blueprint
 from api.operator.health import HealthChecker, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
 from api.operator.kms import kms_blueprint
+from api.operator.link_keys import LinkKeys
 from api.operator.maintenance.routes import maintenance_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
@@ -347,7 +348,7 @@ def _add_object_port(
         )
 
     connections, limit = (
-        Connections(_object_port_limits(config), router.error),
+        Connections(_object_port_limits(config), router.error, LinkKeys(meta, config.cluster_id).find),
         AdaptiveRequestLimit(limits, config.timings),
     )
     connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_request_count + edges.waiting

@@ -77,10 +77,8 @@ def add(name: str, urls: tuple[str, ...], bandwidth: int, cluster: SelectedClust
         escape_for_terminal(f"this token works once, and points to {', '.join(added.urls)}. On the standby, run:")
     )
     print_message("  trilith server FOLDER... --standby TOKEN")
-    if not (remote := [url for url in added.urls if not is_loopback(urlsplit(url).hostname or "")]):
+    if all(is_loopback(urlsplit(url).hostname or "") for url in added.urls):
         print_message("warning: only this machine can reach that address; --origin URL sets another one")
-    elif any(url.startswith("http:") for url in remote):
-        print_message("warning: without HTTPS, others on the network can read all data; see `trilith certificate`")
     if not urls and parse_standby_token(added.token).is_fixed:
         print_message(
             "warning: that is the public URL. Once its name points to the promoted standby, the standby cannot fence "

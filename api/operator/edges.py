@@ -83,4 +83,4 @@ async def create_token(
         hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
         origins, is_fixed = await trio.to_thread.run_sync(origin_urls_for_token, own, hosts)
     certificates = await trio.to_thread.run_sync(certificate_for_edge_to_trust, own.ca_certificate or own.chain)
-    return EdgeToken(name, new_edge_secret(), origins, certificates, is_fixed)
+    return EdgeToken(name, new_edge_secret(), origins, certificates, is_fixed, requires_tls=True)

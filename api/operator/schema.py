@@ -575,6 +575,7 @@ class StandbyFacts(msgspec.Struct):
     * The standby has all changes up to `complete_until`, which was `lag_s` ago. Both are null during its first copy.
     * `lag_bytes` is what it knows it has yet to fetch. A `bytes_per_s` of 0 means no limit.
     * Only the standby itself reports its `primary`, and the `received_bytes` since its start.
+    * `is_plain` means that the link crosses the network without encryption.
     """
 
     name: str
@@ -587,6 +588,7 @@ class StandbyFacts(msgspec.Struct):
     problem: str = ""
     primary: str = ""
     received_bytes: int | None = None
+    is_plain: bool = False
 
 
 class StandbyList(msgspec.Struct):

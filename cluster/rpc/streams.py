@@ -449,6 +449,11 @@ class TlsConnection(Connection):
         super().limit_buffers(size)
         self._step_bytes = self._fetch_bytes = min(self._step_bytes, max(1, size // 8 // _RECORD_BYTES) * _RECORD_BYTES)
 
+    def return_ciphertext(self, data: bytes) -> None:
+        """Take the bytes that the caller has read from the socket before the handshake."""
+        self._records.feed(data)
+        self._incoming.write(data)
+
     @override
     async def handshake(self) -> None:
         while True:

@@ -69,11 +69,15 @@ class Predecessor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LogRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A standby's request for up to `bytes_max` of the committed entries that follow the entry `after`."""
+    """A standby's request for up to `bytes_max` of the committed entries that follow the entry `after`.
+
+    The API process sets `is_plain` if the request has crossed the network without encryption.
+    """
 
     report: StandbyReport
     after: Landmark
     bytes_max: int
+    is_plain: bool = False
 
 
 class LogPage(msgspec.Struct, frozen=True, array_like=True):
@@ -102,10 +106,11 @@ class RelayedCall(msgspec.Struct, frozen=True, array_like=True):
 
 class StandbyContacts(msgspec.Struct, frozen=True, array_like=True):
     """Response to STANDBY_CONTACTS: for how long the member has been the leader, and the last report that it has
-    received from each standby, with its age in seconds."""
+    received from each standby, with its age in seconds. `plain` names those whose link is not encrypted."""
 
     leading_s: float
     reports: dict[str, tuple[float, StandbyReport]]
+    plain: tuple[str, ...] = ()
 
 
 def holding_reports(standbys: tuple[Standby, ...], state_time_ms: int) -> list[StandbyReport]:
@@ -128,5 +133,9 @@ def authenticate_standby(standbys: tuple[Standby, ...], credential: str, *, is_t
     for one in standbys:
         if one.name == name and hmac.compare_digest(one.digest, digest) and is_token != bool(one.recipient):
             return one
+    raise invalid_standby_token_error()
+
+
+def invalid_standby_token_error() -> Refused:
     cause = "the token was used already, or the standby was removed"
-    raise Refused("InvalidStandbyToken", f"{cause}; `trilith standby add NAME` at the primary prints a new token")
+    return Refused("InvalidStandbyToken", f"{cause}; `trilith standby add NAME` at the primary prints a new token")

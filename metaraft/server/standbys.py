@@ -23,7 +23,6 @@ from metaraft.protocol.standbys import (
     LogRequest,
     RelayedCall,
     StandbyContacts,
-    StandbyReport,
     authenticate_standby,
 )
 from metaraft.raft.history import Landmark
@@ -54,7 +53,7 @@ class StandbyServer:
             Method.SNAPSHOT_READ: snapshots.handle_snapshot_read,
             Method.SNAPSHOT_DONE: snapshots.handle_snapshot_done,
         }
-        self._reports: dict[bytes, tuple[float, StandbyReport]] = {}  # keyed by the hash of the standby's secret
+        self._reports: dict[bytes, tuple[float, LogRequest]] = {}  # keyed by the hash of the standby's secret
         self._leading_since: float | None = None
 
     def record_role(self, *, is_leader: bool) -> None:
@@ -76,8 +75,10 @@ class StandbyServer:
         with translate_disk_errors():
             names = {one.digest: one.name for one in await self._store.read(all_standbys)}
         self._reports, now = {key: one for key, one in self._reports.items() if key in names}, trio.current_time()
-        reports = {names[digest]: (now - at, report) for digest, (at, report) in self._reports.items()}
-        return encode(StandbyContacts(0.0 if self._leading_since is None else now - self._leading_since, reports))
+        reports = {names[digest]: (now - at, last.report) for digest, (at, last) in self._reports.items()}
+        plain = tuple(names[digest] for digest, (_, last) in self._reports.items() if last.is_plain)
+        leading_s = 0.0 if self._leading_since is None else now - self._leading_since
+        return encode(StandbyContacts(leading_s, reports, plain))
 
     async def handle_relayed_call(self, request: Request) -> bytes:
         """Handle STANDBY. Raises Unavailable (NotThereYet) if this member's database lacks the credential."""
@@ -92,7 +93,7 @@ class StandbyServer:
         if handler := self._snapshot_handlers.get(call.method):
             return await handler(request, slot=-1 - standbys.index(standby))  # no member has a negative slot
         wanted = request.decode_body(msgspec.msgpack.Decoder(LogRequest).decode)
-        self._reports[standby.digest] = trio.current_time(), wanted.report
+        self._reports[standby.digest] = trio.current_time(), wanted
         with translate_disk_errors():
             return encode(await self._read_log(wanted.after.entry, min(wanted.bytes_max, MIB)))
 

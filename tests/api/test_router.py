@@ -193,7 +193,7 @@ async def refusals(cluster: WholeCluster, by: ServerKind) -> None:
             (b"PUT /b/k HTTP/1.1\r\nHost: x\r\n" + b"x-amz-meta-a: b\r\n" * 3000 + b"\r\n", 400, "MetadataTooLarge"),
             (b"PUT /objects/k HTTP/1.1\r\nHost: x\r\nx-amz-meta-a: " + b"a" * 200_000, 400, "MetadataTooLarge"),
             (b"GET /objects/" + b"a" * 200_000, 400, "RequestHeaderSectionTooLarge"),
-            (b"\x16\x03\x01\x02\x00\x01\x00", 400, "BadRequest"),
+            (b"\x16\x03\x01\x00\x02\x01\x00", 400, "BadRequest"),
         ):
             head, _, said = (await server.say(raw)).partition(b"\r\n\r\n")
             assert head.startswith(b"HTTP/1.1 %d " % status)

@@ -3,6 +3,8 @@
 import time
 
 from tests.driver.commands import wait
+from tests.stored import unpack, volumes
+from tests.stored.releases import RELEASES
 
 
 def add_standby(site, primary, standby, *options, name="second", more=()):
@@ -38,6 +40,16 @@ def start_pair(site, *options, drives=1, standby_drives=1, **named):
     add_standby(site, first := site.servers[0], second := site.new_server(standby_drives), *options)
     wait_until_caught_up(second)
     return first, second
+
+
+def stored_pair(site):
+    """The stored primary and its standby, not yet started."""
+    unpack(f"standby-{len(RELEASES)}", site.mode.root)
+    site.key = volumes.ROOT
+    for name, server in zip(("primary", "standby"), servers := site.hosts(2), strict=True):
+        (site.mode.root / name).rename(server.folder)
+        server.command = ["server", server.folder, "--console-address=:9001"]
+    return servers
 
 
 def assert_objects(http, bodies, bucket="files"):

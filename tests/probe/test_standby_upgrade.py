@@ -5,9 +5,9 @@ import json
 import pytest
 
 from tests.driver import NEEDED
-from tests.driver.standbys import assert_objects, wait_until_caught_up
+from tests.driver.standbys import assert_objects, stored_pair, wait_until_caught_up
 from tests.seeded import random_bytes
-from tests.stored import unpack, volumes
+from tests.stored import volumes
 from tests.stored.clusters import assert_recorded_contents
 from tests.stored.releases import RELEASES, copy_program
 
@@ -16,13 +16,7 @@ pytestmark = [pytest.mark.probe, pytest.mark.real_starts, NEEDED]
 
 @pytest.fixture
 def pair(site):
-    """The stored primary and its standby, not yet started."""
-    unpack(f"standby-{len(RELEASES)}", site.mode.root)
-    site.key = volumes.ROOT
-    for name, server in zip(("primary", "standby"), servers := site.hosts(2), strict=True):
-        (site.mode.root / name).rename(server.folder)
-        server.command = ["server", server.folder, "--console-address=:9001"]
-    return servers
+    return stored_pair(site)
 
 
 def run_previous_release(site, server):

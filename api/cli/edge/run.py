@@ -4,9 +4,9 @@ import ipaddress
 import os
 from contextlib import ExitStack
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import click
+from msgspec.structs import replace
 lazy import trio
 
 from api.cli.options import SizeType
@@ -27,7 +27,7 @@ lazy from cluster.installed import install_import_version_guard, reexec_process
 lazy from cluster.limits import Timings
 lazy from cluster.local.owner import act_as_cluster_owner
 lazy from cluster.local.sudo import drop_root_permanently
-lazy from cluster.log import configure, get_logger
+lazy from cluster.log import configure
 lazy from cluster.process import apply_memory_limit, raise_open_files_limit
 
 TOKEN_VARIABLE = "TRILITH_EDGE_TOKEN"  # noqa: S105 - the name of a variable
@@ -136,7 +136,7 @@ def _read_edge_token(directory: Path, file: str | None, origins: tuple[str, ...]
         )
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
     checked = tuple(map(validate_origin_url, origins or token.origins))
-    return EdgeToken(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
+    return replace(token, origins=checked, is_fixed=token.is_fixed or bool(origins))
 
 
 def _validate_proxy_networks(networks: tuple[str, ...]) -> None:
@@ -167,9 +167,6 @@ def _run_edge_until_signal(settings: EdgeSettings) -> None:
             nursery.cancel_scope.cancel()
 
     configure("edge", settings.token.name)
-    for url in settings.token.origins:
-        if url.startswith("http:") and not is_loopback(urlsplit(url).hostname or ""):
-            get_logger("edge").warning("origin_without_tls", origin=url)
     raise_open_files_limit()
     install_import_version_guard(reexec_process)
     apply_memory_limit("edge")

@@ -81,8 +81,7 @@ def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
         public.renew_certificate_dates(folder)
     _distribute_certificate(config, sharing)
     if new_ca:
-        print_message("Clients and edges that trust only the previous CA will fail at their next connection.")
-        print_message("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
+        print_message("Clients that trust only the previous CA will fail at their next connection.")
 
 
 def _ensure_tls_folder(config: Config) -> Path:

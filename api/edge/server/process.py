@@ -23,8 +23,8 @@ from api.edge.public.reads import PublicReads
 from api.edge.server.metrics import Metrics, report_counters_to_origin
 from api.edge.upstream.hosts import STALL_TIMEOUT_S, Upstream
 from api.operator.health import CHECKS, PATHS
-from api.protocols.origin.addresses import origin_tls_context
-from api.protocols.origin.token import EdgeToken
+from api.protocols.origin.link_tls import LinkTls
+from api.protocols.origin.token import EdgeToken, hash_secret
 from api.protocols.rest import errors as rest_errors
 from api.protocols.s3.protocol import errors as s3
 from api.runtime.admission.request_slots import RequestSlots
@@ -78,9 +78,8 @@ async def run_edge(
     The task counts as started once its ports accept requests, even if the origin is unreachable.
     """
     token, limits = settings.token, settings.limits
-    upstream = Upstream(
-        token.origins, token.credential, origin_tls_context(token), is_fixed=token.is_fixed, open_paths=PATHS
-    )
+    tls = LinkTls(token, "edge", hash_secret(token.secret))
+    upstream = Upstream(token.origins, token.credential, tls, is_fixed=token.is_fixed, open_paths=PATHS)
     async with trio.open_nursery() as services:
         with closing(Cache(services, settings.store, upstream, limits)) as cache:
             services.start_soon(upstream.run)
@@ -134,7 +133,7 @@ async def _serve(
 
 def _health_response(path: bytes, upstream: Upstream) -> Response:
     is_cut_off = all(host.failure for host in upstream.hosts)
-    reason = "no host of the origin serves reads" if is_cut_off else upstream.refusal
+    reason = upstream.refusal or "no host of the origin serves reads" * is_cut_off
     if reason and not path.endswith(b"/live"):
         return Response(503, (("x-unhealthy", reason), ("retry-after", "1")))
     return Response(200)

@@ -107,7 +107,8 @@ class Connection:
     be reused.
 
     `has_begun_body` and `has_sent_all` show how much of the last request was sent. `received_at` is when the origin
-    last sent data, and `active_at` is when data last moved in either direction.
+    last sent data, and `active_at` is when data last moved in either direction. The connection is not reused after
+    `reusable_until`.
     """
 
     def __init__(self, stream: Stream, on_end: Callable[[Connection, bool], None]) -> None:
@@ -119,6 +120,7 @@ class Connection:
         self.has_begun_body = self.has_sent_all = False
         self.active_at = trio.current_time()
         self.received_at = -math.inf
+        self.reusable_until = math.inf
 
     @property
     def is_waiting_for_peer(self) -> bool:
@@ -127,7 +129,7 @@ class Connection:
 
     def is_reusable(self) -> bool:
         """Return whether an idle connection can be reused, which requires that it has received neither data nor EOF."""
-        return self._stream.is_idle()
+        return self._stream.is_idle() and trio.current_time() < self.reusable_until
 
     async def handshake(self) -> None:
         """Perform the TLS handshake, if the connection uses TLS. Raises ConnectionBroken if it fails."""

@@ -18,6 +18,15 @@ from urllib.parse import unquote, urlsplit
 import trio
 
 from api.edge.upstream.connection import Connection, ConnectionBroken, Reply
+from api.protocols.origin.link_tls import (
+    NO_TLS_ADVICE,
+    PLAIN_S,
+    LinkTls,
+    find_link_refusal,
+    is_exposed,
+    is_response_not_tls,
+    link_header,
+)
 from api.protocols.origin.protocol import (
     BODY,
     CALL,
@@ -32,6 +41,7 @@ from api.protocols.origin.protocol import (
     decode,
 )
 from api.runtime.http.messages import Request
+from api.runtime.server.site_links import LinkRefusal
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, error_from_wire
 from cluster.log import get_logger
 from cluster.ports import format_listen_address
@@ -59,17 +69,26 @@ _HOP_BY_HOP_HEADERS = frozenset({"connection", "keep-alive", "proxy-connection",
 
 _SIGNED_HEADERS_PATTERN = re.compile(r"SignedHeaders=([^,&\s]*)")
 
+_TOKEN_REFUSAL = "the origin does not accept the token of this edge; create a new one with `trilith edge add`"  # noqa: S105 - a message
+
 _log = get_logger("edge")
+
+
+class _TokenRefused(ConnectionBroken):
+    """The origin has ended the handshake, because it does not know the link's key."""
 
 
 class OriginHost:
     """One host of the origin, with its connections. `failure` is empty while it is healthy."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext) -> None:
+    def __init__(self, url: str, tls: LinkTls) -> None:
         parts = urlsplit(url)
         self.url, self.host_and_port = url, parts.netloc
-        self._tls = tls if parts.scheme == "https" else None
-        self.name, self._port = parts.hostname or "", parts.port or (443 if self._tls else 80)
+        self._scheme, self._is_exposed = parts.scheme, is_exposed(url)
+        self._tls = tls.context_for(url) if parts.scheme == "https" or self._is_exposed else None
+        self._allows_plain, self._is_plain = tls.allows_plain, False
+        self.call_headers = link_header(url)
+        self.name, self._port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
         self.watching = trio.CancelScope()
         self._idle: deque[Connection] = deque()
         self._busy: set[Connection] = set()
@@ -79,7 +98,7 @@ class OriginHost:
 
     def url_with_host(self, name: str) -> str:
         """Return a URL with this host's scheme and port, but a different host name."""
-        return f"{'https' if self._tls else 'http'}://{format_listen_address(name, self._port)}"
+        return f"{self._scheme}://{format_listen_address(name, self._port)}"
 
     def take_idle_connection(self) -> Connection | None:
         """Take a reusable idle connection from the pool, or return None if there is none."""
@@ -93,9 +112,31 @@ class OriginHost:
 
     async def connect(self) -> Connection:
         """Open a new connection to this host. Raises ConnectionBroken if that fails or times out."""
+        try:
+            connection = await self._open(self._tls)
+        except ConnectionBroken as error:
+            refusal = find_link_refusal(error) if self._is_exposed else None
+            if refusal is LinkRefusal.UNKNOWN_KEY:
+                raise _TokenRefused(_TOKEN_REFUSAL) from error
+            if refusal is LinkRefusal.NO_METADATA:
+                raise ConnectionBroken("the host cannot read the metadata") from error
+            if not (self._is_exposed and is_response_not_tls(error)):
+                raise
+            if not self._allows_plain:
+                raise ConnectionBroken(NO_TLS_ADVICE) from error
+        else:
+            self._is_plain = False
+            return connection
+        if not self._is_plain:
+            _log.warning("origin_without_tls", origin=self.url, reason=NO_TLS_ADVICE)
+        self._is_plain, connection = True, await self._open(None)
+        connection.reusable_until = trio.current_time() + PLAIN_S
+        return connection
+
+    async def _open(self, tls: ssl.SSLContext | None) -> Connection:
         with trio.move_on_after(HOST_TIMEOUT_S):
             try:
-                stream = connection_from_stream(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
+                stream = connection_from_stream(await trio.open_tcp_stream(self.name, self._port), tls, self.name)
             except OSError as error:
                 cause = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
                 raise ConnectionBroken(str(cause)) from error
@@ -177,7 +218,7 @@ class Upstream:
         self,
         urls: tuple[str, ...],
         credential: str,
-        tls: ssl.SSLContext,
+        tls: LinkTls,
         *,
         is_fixed: bool,
         open_paths: Container[bytes] = (),
@@ -287,6 +328,8 @@ class Upstream:
             if host.is_silent:
                 continue
             fields = {"host": host.host_and_port, **headers, CREDENTIAL: self._credential, FRAMES: "zstd"}
+            if CALL in headers:
+                fields |= host.call_headers
             message = _encode_request_head(method, target, fields) + body
             reply = await self._try_request_on_host(host, method, message, upload, is_read=is_read)
             if reply is None:
@@ -311,6 +354,8 @@ class Upstream:
             try:
                 connection = idle or await host.connect()
                 return await connection.exchange(method, message, upload)
+            except _TokenRefused as error:
+                raise self._record_refusal(_TOKEN_REFUSAL) from error
             except ConnectionBroken as error:
                 if (
                     connection is not None
@@ -338,16 +383,19 @@ class Upstream:
                 self.refusal = ""
             return reply
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":
-            refusal = "the origin does not accept the token of this edge; create a new one with `trilith edge add`"
+            refusal = _TOKEN_REFUSAL
         elif reply.status < 400 or reply.status == 403:
             refusal = "the origin ignores the edge protocol; check its URL, and that no proxy removes headers"
         else:
             return reply
         reply.close()
+        raise self._record_refusal(refusal)
+
+    def _record_refusal(self, refusal: str) -> Unavailable:
         if refusal != self.refusal:
             _log.error("edge_refused", reason=refusal)
         self.refusal, self._refused_at = refusal, self._round_robin_index
-        raise Unavailable("EdgeRefused", refusal)
+        return Unavailable("EdgeRefused", refusal)
 
 
 def origin_unreachable_error(reason: str) -> Unavailable:

@@ -2,6 +2,8 @@
 
 import time
 
+from msgspec.structs import replace
+
 from api.operator.schema import StandbyFacts
 from api.operator.standby.gate import START_WAIT_S, read_standby_contacts
 from api.runtime.http.timestamps import iso_time_in_seconds
@@ -31,7 +33,8 @@ async def read_standbys(meta: MetaCalls[MetaClient], fenced_by: str = "") -> lis
         if one.name == fenced_by:
             described.append(StandbyFacts(one.name, "promoted", one.bytes_per_s))
         else:
-            described.append(describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s))
+            facts = describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s)
+            described.append(replace(facts, is_plain=one.name in contacts.plain))
     return described
 
 

@@ -1,16 +1,38 @@
 """A standby's connection to its primary."""
 
+import math
 from collections import deque
 from contextlib import suppress
 from functools import partial
+from urllib.parse import urlsplit
 
 import msgspec
 import trio
 
-from api.operator.standby.protocol import CALLER, CREDENTIAL, MESSAGE_BYTES_MAX, PATH, Call, parse_standby_token
-from api.protocols.origin.addresses import origin_tls_context
-from api.runtime.outbound.http import ExternalHttpClient
+from api.operator.standby.protocol import (
+    CALLER,
+    CREDENTIAL,
+    MESSAGE_BYTES_MAX,
+    PATH,
+    Call,
+    own_address_error,
+    parse_standby_token,
+)
+from api.protocols.origin.link_tls import (
+    NO_TLS_ADVICE,
+    PLAIN_S,
+    LinkTls,
+    find_link_refusal,
+    is_exposed,
+    is_response_not_tls,
+    link_header,
+)
+from api.protocols.origin.token import EdgeToken
+from api.runtime.outbound.http import ExternalHttpClient, ProxyRefused
+from api.runtime.server.site_links import LinkRefusal
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, Unavailable, WireError, error_from_wire
+from cluster.ports import format_listen_address
+from metaraft.protocol.standbys import hash_standby_secret, invalid_standby_token_error
 
 IDLE_TIMEOUT_S = 20.0
 
@@ -23,12 +45,12 @@ class PrimaryLink(trio.abc.AsyncResource):
 
     def __init__(self, token: str, secret: str = "", own_cluster_id: str = "") -> None:
         self.token = parse_standby_token(token)
-        self._secret, self._own_cluster_id = secret, own_cluster_id
-        tls = partial(origin_tls_context, self.token)
-        self._hosts = deque(
-            (url, ExternalHttpClient(IDLE_TIMEOUT_S, tls, response_bytes_max=MESSAGE_BYTES_MAX, call_s_max=CALL_S_MAX))
-            for url in self.token.origins
+        self._hosts, self._token_hosts = (
+            deque(_PrimaryHost(url, self.token, one, own_cluster_id) for url in self.token.origins)
+            for one in (secret, self.token.secret)
         )
+        self.is_plain = False
+        """Whether the last response has crossed the network without encryption."""
         self.bytes_per_s = 0
         self.received_bytes = 0
         self._throttled_at = trio.current_time()
@@ -37,13 +59,12 @@ class PrimaryLink(trio.abc.AsyncResource):
     async def call[T](self, call: Call, response: type[T], *, with_token: bool = False) -> T:
         """Make a call, which must be safe to repeat. Raises the primary's error, but never Corrupt, or Unavailable
         (PrimaryUnreachable)."""
-        credential = self.token.credential if with_token else f"{self.token.name}:{self._secret}"
-        headers, errors = {CREDENTIAL: credential, CALLER: self._own_cluster_id}, list[TrilithError]()
-        for host in [*self._hosts]:
-            url, client = host
+        hosts, errors = self._token_hosts if with_token else self._hosts, list[TrilithError]()
+        for host in [*hosts]:
+            url = host.url
             try:
-                status, body = await client.call(url + PATH.decode(), headers, msgspec.msgpack.encode(call))
-                self.received_bytes += len(body)
+                status, body = await host.post(msgspec.msgpack.encode(call))
+                self.received_bytes, self.is_plain = self.received_bytes + len(body), host.is_plain
                 with suppress(*UNDECODABLE):
                     if status == 200:
                         return msgspec.msgpack.decode(body, type=response)
@@ -55,8 +76,8 @@ class PrimaryLink(trio.abc.AsyncResource):
                 errors.insert(0, error)
             except Corrupt as error:  # for the follower, this kind of error means that its own database is damaged
                 errors.insert(0, Unavailable(error.code, f"the primary has damaged data: {error.message}"))
-            if self._hosts[0] is host:
-                self._hosts.rotate(-1)
+            if hosts[0] is host:
+                hosts.rotate(-1)
         raise errors[0]
 
     async def throttle(self, size: int) -> None:
@@ -68,5 +89,57 @@ class PrimaryLink(trio.abc.AsyncResource):
             self._throttled_at = since + size / self.bytes_per_s if self.bytes_per_s else since
 
     async def aclose(self) -> None:
-        for _, client in [*self._hosts]:
-            await client.aclose()
+        for host in (*self._hosts, *self._token_hosts):
+            await host.client.aclose()
+
+
+class _PrimaryHost:
+    """One URL of the primary, and the secret that authenticates and encrypts the calls to it."""
+
+    def __init__(self, url: str, token: EdgeToken, secret: str, own_cluster_id: str) -> None:
+        self.url = url
+        self._headers = {CREDENTIAL: f"{token.name}:{secret}", CALLER: own_cluster_id, **link_header(url)}
+        self._tls = LinkTls(token, "standby", hash_standby_secret(secret), own_cluster_id)
+        context = partial(self._tls.context_for, url)
+        self.client = ExternalHttpClient(
+            IDLE_TIMEOUT_S, context, response_bytes_max=MESSAGE_BYTES_MAX, call_s_max=CALL_S_MAX
+        )
+        self.is_plain = False
+        self._plain_until = -math.inf
+
+    async def post(self, body: bytes) -> tuple[int, bytes]:
+        """Return the status and the body of the response. Raises OSError, or the primary's refusal of the link."""
+        if not is_exposed(self.url):
+            return await self._post(self.url, body)
+        if trio.current_time() >= self._plain_until:
+            if (response := await self._post_encrypted(body)) is not None:
+                self.is_plain = False
+                return response
+            self.is_plain, self._plain_until = True, trio.current_time() + PLAIN_S
+        try:
+            return await self._post(self.url, body)
+        except OSError:
+            self._plain_until = -math.inf  # the primary may be restarting for its upgrade
+            raise
+
+    async def _post_encrypted(self, body: bytes) -> tuple[int, bytes] | None:
+        """Post with TLS to the port of an `http` URL. Return None if the link must continue in plain."""
+        parts = urlsplit(self.url)
+        try:
+            return await self._post(f"https://{format_listen_address(parts.hostname or '', parts.port or 80)}", body)
+        except OSError as error:
+            if self._tls.allows_plain and (is_response_not_tls(error) or isinstance(error, ProxyRefused)):
+                return None
+            match find_link_refusal(error):
+                case LinkRefusal.UNKNOWN_KEY:
+                    raise invalid_standby_token_error() from error
+                case LinkRefusal.OWN_CLUSTER:
+                    raise own_address_error() from error
+                case LinkRefusal.NO_METADATA:
+                    raise Unavailable("NoQuorum", f"{self.url} cannot read the primary's metadata") from error
+                case None if is_response_not_tls(error):
+                    raise OSError(NO_TLS_ADVICE) from error
+            raise
+
+    async def _post(self, url: str, body: bytes) -> tuple[int, bytes]:
+        return await self.client.call(url + PATH.decode(), self._headers, body)

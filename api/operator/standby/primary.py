@@ -31,7 +31,9 @@ from api.operator.standby.protocol import (
     Polled,
     PrimaryIdentity,
     Setup,
+    own_address_error,
 )
+from api.protocols.origin.link_tls import is_plain_call
 from api.protocols.rest.errors import status_of
 from api.runtime.http.messages import Request, Response
 from api.steward.host_sync.envelope import seal_shared_files
@@ -78,7 +80,7 @@ class StandbyCalls:
 
     async def _dispatch(self, request: Request) -> object:
         if request.headers.get(CALLER) == self._config.cluster_id:  # the primary's name has moved to its standby
-            raise Unavailable("PrimaryUnreachable", "the primary's address leads to the standby itself")
+            raise own_address_error()
         credential, found = request.headers.get(CREDENTIAL, ""), await self._meta.read(ListStandbys())
         is_token = any(one.name == credential.partition(":")[0] and not one.recipient for one in found.standbys)
         standby = authenticate_standby(found.standbys, credential, is_token=is_token)
@@ -92,7 +94,8 @@ class StandbyCalls:
                 request.notes.operation = "EnrollStandby"
                 return await self._meta.commit(EnrollStandby(standby.name, standby.digest, digest, recipient))
             case Poll():
-                return await self._poll(credential, standby, found, call)
+                log = replace(call.log, is_plain=is_plain_call(request))
+                return await self._poll(credential, standby, found, replace(call, log=log))
             case CopyDatabase(method, body):
                 return await self._relay(credential, method, body)
             case FetchChunks(chunks):

@@ -82,7 +82,7 @@ class RunningStandby:
         follower, link = self._follower, self._follower.link
         silent_s = None if follower.polled_at is None else trio.current_time() - follower.polled_at
         facts = describe_standby(link.token.name, follower.report(), silent_s, follower.now_ms, link.bytes_per_s)
-        return replace(facts, primary=link.token.origins[0], received_bytes=link.received_bytes)
+        return replace(facts, primary=link.token.origins[0], received_bytes=link.received_bytes, is_plain=link.is_plain)
 
     async def promote(self, *, force: bool, plan: bool) -> Promotion:
         """Do the next step of a promotion. The last step restarts the server, which then becomes the primary.

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from api.protocols.origin.token import EdgeToken, decode_token
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from metaraft.protocol.messages import Method
 from metaraft.protocol.node_keys import SharedFiles
@@ -101,6 +101,10 @@ class Polled(msgspec.Struct, frozen=True):
     revision: int
     bytes_per_s: int
     setup: Setup | None
+
+
+def own_address_error() -> Unavailable:
+    return Unavailable("PrimaryUnreachable", "the primary's address leads to the standby itself")
 
 
 def parse_standby_token(text: str) -> EdgeToken:

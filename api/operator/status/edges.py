@@ -2,6 +2,7 @@
 
 from api.operator.status.report import STALLED_S, SectionReport, StatusInputs
 from api.protocols.origin.edge_status import describe_edges
+from api.protocols.origin.link_tls import PLAIN_ADVICE
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeFacts
 from api.runtime.http.counters import MetricDefinition
@@ -42,6 +43,8 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
             is_expected = one.state == "new" and found.now_ms - since_ms < 1000 * STALLED_S
             text = f"the edge {one.name} {fault}: start it on its host with `trilith edge run FOLDER`, or remove it"
             report.add("advice" if is_expected else "degraded", text, "edge", "remove", one.name, since_ms=since_ms)
+        elif one.is_plain:
+            report.add("degraded", f"the link of the edge {one.name} is not encrypted: {PLAIN_ADVICE}")
     if up := [one for one in edges if one.state == "up"]:
         hits, reads = sum(one.hits for one in up), sum(one.hits + one.misses for one in up)
         rate = f", hit rate {hits / reads:.0%}" if reads else ""

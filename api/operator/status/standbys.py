@@ -3,6 +3,7 @@
 from api.operator.schema import StandbyFacts
 from api.operator.standby.facts import read_standbys
 from api.operator.status.report import SectionReport, StatusInputs
+from api.protocols.origin.link_tls import PLAIN_ADVICE
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_bytes, plural
 from metaraft.protocol.calls import MetaCalls
@@ -39,6 +40,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     facts.standbys = facts.standbys or []
     for one in facts.standbys:
         _report_standby(one, report)
+        if one.is_plain:
+            report.add("degraded", f"the link of the standby {one.name} is not encrypted: {PLAIN_ADVICE}")
     if survey.unfenced:
         name, url = survey.unfenced
         text = f"the old primary is not fenced yet: it may serve clients until this site reaches {url}"

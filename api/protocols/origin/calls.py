@@ -6,11 +6,12 @@ from msgspec.structs import astuple, replace
 
 from api.core.data.space import SpaceView, disks_in_use, host_of_disk
 from api.protocols.origin.downloads import DOWNLOADS
+from api.protocols.origin.link_tls import is_plain_call
 from api.protocols.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
 from api.protocols.origin.registry import EdgeRegistry
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands.edges import EdgeReport
+from metaraft.protocol.commands.edges import PLAIN_MARK, EdgeReport
 
 REPORT = "report"
 """The name of the call that sends an `EdgeReport`. It returns the names or addresses of the cluster's hosts."""
@@ -44,7 +45,7 @@ class EdgeReportAndEvictionHandlers:
         self._cluster_id = cluster_id
 
     async def report(self, request: Request, message: bytes) -> Response:
-        report = replace(decode(message, EdgeReport), address=request.client)
+        report = replace(decode(message, EdgeReport), address=request.client + PLAIN_MARK * is_plain_call(request))
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
             raise Refused("InvalidArgument", "a counter in the edge's report is out of range")
         await self._registry.store_edge_report(request.edge, report, request.deadline)

@@ -1,11 +1,11 @@
 """Builds the information about edges that listings, the status and the metrics show. Does no I/O."""
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from api.protocols.origin.registry import IDLE_REPORT_S
 from api.protocols.origin.schema import EdgeFacts
 from api.runtime.http.timestamps import iso_time
-from metaraft.protocol.commands.edges import Edge, EdgeReport
+from metaraft.protocol.commands.edges import PLAIN_MARK, Edge, EdgeReport
 from metaraft.protocol.queries.edges import EdgesFound
 
 SILENT_AFTER_S = 3 * IDLE_REPORT_S
@@ -26,5 +26,6 @@ def _describe_edge(edge: Edge, now_ms: int) -> EdgeFacts:
         last_seen=None if silent_s is None else iso_time(edge.seen_ms),
         silent_s=silent_s,
         hit_rate=round(report.hits / reads, 4) if reads else None,
-        **asdict(report),
+        is_plain=report.address.endswith(PLAIN_MARK),
+        **asdict(replace(report, address=report.address.removesuffix(PLAIN_MARK))),
     )

@@ -32,7 +32,7 @@ class EdgeFacts(msgspec.Struct, frozen=True):
     The counters begin at the start of the edge's process, which was `up_s` seconds before the report. `hits` counts the
     reads that were served entirely from the cache, and `local` counts the hits that needed no request to the origin.
     `hit_rate` is the share of hits among all cacheable reads, or null if there were none. `size_bytes` is the capacity
-    of the cache.
+    of the cache. `is_plain` means that the link crosses the network without encryption.
     """
 
     name: str
@@ -50,6 +50,7 @@ class EdgeFacts(msgspec.Struct, frozen=True):
     cached_bytes: int
     size_bytes: int
     address: str
+    is_plain: bool = False
 
 
 class EdgeList(msgspec.Struct, frozen=True):

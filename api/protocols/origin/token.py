@@ -19,7 +19,8 @@ class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
     """The decoded token of an edge.
 
     `origins` are the URLs of the object port. The edge trusts `certificates` (PEM) in addition to the system's CAs. If
-    `is_fixed` is set, the edge uses only `origins` and no other hosts of the cluster.
+    `is_fixed` is set, the edge uses only `origins` and no other hosts of the cluster. `requires_tls` is set unless
+    the token is from version 0.5.0 (`api.protocols.origin.link_tls`).
     """
 
     name: str
@@ -27,6 +28,7 @@ class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
     origins: tuple[str, ...]
     certificates: str = ""
     is_fixed: bool = False
+    requires_tls: bool = False
 
     @property
     def credential(self) -> str:

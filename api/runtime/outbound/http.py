@@ -37,6 +37,10 @@ _UNWANTED_BODY_TIMEOUT_S = 1.0
 """How long to wait for a body that the caller does not want. If the body takes longer, its connection is not reused."""
 
 
+class ProxyRefused(OSError):
+    """The outbound proxy has refused to open a tunnel."""
+
+
 class ExternalHttpClient(trio.abc.AsyncResource):
     """An HTTP client with a connection pool for one external server.
 
@@ -94,7 +98,7 @@ class ExternalHttpClient(trio.abc.AsyncResource):
         except trio.TooSlowError, httpx2.TimeoutException:
             raise TimeoutError("the server did not respond in time") from None
         except httpx2.ProxyError as error:
-            raise OSError(f"the proxy has refused the connection: {error}") from None
+            raise ProxyRefused(f"the proxy has refused the connection: {error}") from None
         except httpx2.RemoteProtocolError:
             raise ConnectionError("the connection was closed without a response, or the response is not HTTP") from None
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:

@@ -45,8 +45,10 @@ from api.runtime.server.http1 import (
     response_head,
 )
 from api.runtime.server.sending import Sender, TakeBack
+from api.runtime.server.site_links import LinkRefusal, find_link_identity, link_connection, receive_client_hello
 from cluster.errors import Refused
 from cluster.ports import unmap_ipv4_address
+from cluster.rpc import streams
 from cluster.rpc.streams import TlsConnection
 
 _JOIN_BYTES_MAX = 72 * 1024
@@ -123,21 +125,38 @@ class Connection:
         self.connections.add(self, address)
         try:
             with self._scope:
-                if self.scheme == "https":
+                if isinstance(stream, TlsConnection):
                     with trio.fail_after(HANDSHAKE_S):
-                        await stream.handshake()
-                    self.tls_version = stream.tls_version
-                    self.connections.idle.pop(self, None)  # the wait for the first request makes it the newest
+                        key = await self._find_link_key(streams.Connection(stream.socket))
+                        await self._begin_tls(link_connection(stream, key) if isinstance(key, bytes) else stream)
                 while await self._serve_one_request():
                     self._is_reused = True
                 # Send close_notify only after a complete response. After an error, its absence tells the client that
                 # the response is truncated.
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
-                        await stream.send_eof()
+                        await self._stream.send_eof()
         finally:
             self.connections.discard(self)
             self.connections.uncount_connection_for_caller(self.caller)
+
+    async def _find_link_key(self, plain: Stream) -> bytes | LinkRefusal | None:
+        """Read the ClientHello into `buffer`, and look up the key that it names. Return None for an ordinary client."""
+        if self.connections.find_link_key is None:
+            return None
+        await receive_client_hello(plain, self.buffer)
+        identity = find_link_identity(bytes(self.buffer))
+        return None if identity is None else await self.connections.find_link_key(identity)
+
+    async def _begin_tls(self, stream: TlsConnection) -> None:
+        """Do the handshake, whose first bytes are in `buffer`, and use `stream` from now on."""
+        self._stream, self.sender = stream, Sender(stream, self.connections.stalls)
+        self.sender.address = self.client[0]
+        stream.return_ciphertext(bytes(self.buffer))
+        self.buffer.clear()
+        await stream.handshake()
+        self.scheme, self.tls_version = "https", stream.tls_version
+        self.connections.idle.pop(self, None)  # the wait for the first request makes it the newest
 
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
@@ -180,12 +199,7 @@ class Connection:
         try:
             head = await self._read_request_head()
         except Refused as error:
-            response = self.connections.build_and_log_refusal(
-                error, next(self._ids), self.client[0], bytes(self.buffer)
-            )
-            await self.sender.send(response)
-            await lingering_close(self._stream)
-            return False
+            return await self._handle_invalid_head(error)
         if head is None:
             return False
         exchange = _Exchange(self, head)
@@ -210,6 +224,23 @@ class Connection:
         if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_unread_input())):
             self._is_lingering, self.connections.idle[self] = True, self.now()
             await lingering_close(self._stream)
+        return False
+
+    async def _handle_invalid_head(self, error: Refused) -> bool:
+        """Refuse bytes that are no request, unless they begin the TLS of a standby or an edge on a port without a
+        certificate. Return whether the connection stays open."""
+        key = None
+        if not (self._had_request or self.tls_version):
+            with trio.fail_after(HANDSHAKE_S):
+                if isinstance(key := await self._find_link_key(self._stream), bytes):
+                    await self._begin_tls(link_connection(self._stream, key))
+                    return True
+        await self.sender.send(
+            key.alert
+            if isinstance(key, LinkRefusal)
+            else self.connections.build_and_log_refusal(error, next(self._ids), self.client[0], bytes(self.buffer))
+        )
+        await lingering_close(self._stream)
         return False
 
     async def _read_request_head(self) -> RequestHead | None:

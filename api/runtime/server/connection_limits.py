@@ -25,6 +25,7 @@ from hypercorn.typing import HTTPScope
 from api.runtime.http.conditions import http_date
 from api.runtime.http.messages import Response
 from api.runtime.server.http1 import approximate_asgi_scope, encode_closing_response
+from api.runtime.server.site_links import FindLinkKey
 from api.runtime.server.sockets import AcceptedConnection
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_fair_share
@@ -176,8 +177,9 @@ class Connections:
     """Tracks the open client connections: enforces the connection limits, closes idle connections, and builds the
     responses to refused connections."""
 
-    def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
+    def __init__(self, limits: Limits, error_response: ErrorResponse, find_link_key: FindLinkKey | None = None) -> None:
         self.limits = limits
+        self.find_link_key = find_link_key  # set on a port that accepts standbys and edges
         self.connections_max = memory_budget.connections_max(limits)
         self.stalls = StalledClientTracker(limits)
         self._error_response = error_response

@@ -15,12 +15,16 @@ CACHE_CONTROL_BYTES_MAX = 256
 """The maximum size of a bucket's default Cache-Control value. It is stored in the bucket's row, which every object read
 returns."""
 
+PLAIN_MARK = " (not encrypted)"
+"""Marks the address of an edge. A field would need a feature level, and so be missing during an upgrade."""
+
 
 class EdgeReport(msgspec.Struct, frozen=True, array_like=True):
     """The statistics of an edge cache since its process started, `up_s` seconds ago.
 
     `hits` counts the reads whose bytes were all in the cache, and `misses` counts the other cacheable reads. `local`
-    counts the hits that the edge served without contacting the origin. The origin sets `address`.
+    counts the hits that the edge served without contacting the origin. The origin sets `address`, and appends
+    `PLAIN_MARK` if the link is not encrypted.
     """
 
     up_s: int = 0

@@ -1,5 +1,6 @@
 """An edge in front of a whole cluster in one trio run, over real sockets."""
 
+import json
 import socket
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -118,6 +119,12 @@ async def exchange(stream, method, path, body, headers):
     return HttpResponse(status, fields, b"".join(pieces))
 
 
+async def allow_everybody(cluster, condition):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::default/*"}
+    policy = {"Version": "2012-10-17", "Statement": [statement | {"Condition": condition}]}
+    assert (await cluster.call("PUT", "/buckets/default/policy", json.dumps(policy).encode())).status < 300
+
+
 async def add_edge(cluster, name):
     """Register an edge, and return its secret."""
     secret = new_edge_secret()
@@ -139,13 +146,17 @@ async def running_edge(
     origin_tls=None,
     certificates="",
     trust=None,
+    token=None,
     **settings,
 ):
-    """An edge with its cache in `folder`. Without a `secret` it is registered first. `trust` is its clients' TLS."""
-    secret = secret or await add_edge(cluster, name)
+    """An edge with its cache in `folder`. `trust` is its clients' TLS.
+
+    Without a `secret` or a `token` it is registered first.
+    """
+    secret = token.secret if token else secret or await add_edge(cluster, name)
     async with trio.open_nursery() as nursery:
         started = [await OriginHost(cluster, nursery, origin_tls, origin_app).start() for _ in range(hosts)]
-        token = EdgeToken(name, secret, (*(host.url for host in started), *more_origins), certificates)
+        token = token or EdgeToken(name, secret, (*(host.url for host in started), *more_origins), certificates)
         with bind("127.0.0.1:0", shared=False) as port:
             chosen = EdgeSettings(token, CacheStore(folder, size), port, **settings)
             async with trio.open_nursery() as running:

@@ -1,6 +1,5 @@
 """An edge answers as its origin does, and the origin sees the client as the edge has seen it."""
 
-import json
 import ssl
 from contextlib import closing
 from io import BytesIO
@@ -17,7 +16,7 @@ from api.runtime.server.connection_limits import tls_context
 from api.runtime.server.sockets import bind, socket_address_of
 from cluster.limits import KIB
 from metaraft.protocol.commands.edges import RemoveEdge
-from tests.api.edge.running_edge import add_edge, running_edge, silent_socket
+from tests.api.edge.running_edge import add_edge, allow_everybody, running_edge, silent_socket
 from tests.api.protocols.s3.published_site import HOST, publish
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
@@ -43,12 +42,6 @@ async def upload_in_parts(client, target, *parts):
         listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
     body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
     return await client("POST", f"{target}?uploadId={upload}", body)
-
-
-async def allow_everybody(cluster, condition):
-    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::default/*"}
-    policy = {"Version": "2012-10-17", "Statement": [statement | {"Condition": condition}]}
-    assert (await cluster.call("PUT", "/buckets/default/policy", json.dumps(policy).encode())).status < 300
 
 
 @pytest.mark.exhaustive
@@ -190,7 +183,7 @@ async def test_policies_see_the_client_as_the_edge_does_and_no_forged_header(tmp
 
 
 @pytest.mark.exhaustive
-async def test_tls_to_the_client_and_to_an_origin_that_only_the_token_vouches_for(tmp_path):
+async def test_tls_to_the_client_and_to_an_origin_that_needs_the_key_or_a_trusted_certificate(tmp_path):
     pem, server = certificate(tmp_path, "own"), tls_context(str(tmp_path / "own.pem"), "")
     trust = ssl.create_default_context(cadata=pem)
     trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -202,7 +195,7 @@ async def test_tls_to_the_client_and_to_an_origin_that_only_the_token_vouches_fo
             assert (await edge.call("PUT", "/objects/a", DATA)).status == 201
             assert (await edge.call("PUT", "/default/a", DATA * 20, key=None)).code == "AccessDenied"
             assert (await edge.call("GET", "/default/a", key=None)).body == DATA
-        async with running_edge(cluster, tmp_path, name="other", origin_tls=server) as edge:
+        async with running_edge(cluster, tmp_path, name="unknown", secret="x", origin_tls=server) as edge:
             assert (await edge.get("/objects/a")).json["code"] == "OriginUnreachable"
             assert "certificate verify failed" in edge.upstream.hosts[0].failure
 

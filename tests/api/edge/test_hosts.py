@@ -1,13 +1,13 @@
 """How an edge chooses and uses the hosts of its origin."""
 
-import ssl
-
 import pytest
 import trio
 
 from api.edge.server import metrics
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin import calls
+from api.protocols.origin.link_tls import LinkTls
+from api.protocols.origin.token import EdgeToken
 from cluster.local.public import CA_URL_PATH
 from tests.api.edge.running_edge import OriginHost, running_edge
 from tests.api.protocols.s3.signed_client import Client
@@ -39,7 +39,8 @@ async def test_an_edge_follows_the_hosts_of_its_cluster(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("name", "is_fixed"), [("127.0.0.1", True), ("127.0.0.3", False)])
 async def test_chosen_addresses_and_a_load_balancer_are_kept(name, is_fixed):
-    upstream = Upstream((f"http://{name}:1",), "", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), is_fixed=is_fixed)
+    token = EdgeToken("near", "", (f"http://{name}:1",))
+    upstream = Upstream(token.origins, "", LinkTls(token, "edge", b""), is_fixed=is_fixed)
     async with trio.open_nursery() as upstream._nursery:
         upstream.update_hosts(["127.0.0.1", "127.0.0.2"])
         upstream._nursery.cancel_scope.cancel()

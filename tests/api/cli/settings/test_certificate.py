@@ -35,11 +35,11 @@ def test_the_cluster_issues_a_certificate_and_keeps_its_ca_until_told(tmp_path):
     ca_cert = (tmp_path / "tls/public-ca.pem").read_bytes()
     assert "names    a.example, 192.0.2.1\n" in run(tmp_path, "renew", "192.0.2.1").stdout
     assert (tmp_path / "tls/public-ca.pem").read_bytes() == ca_cert
-    assert "edge" not in run(tmp_path, "renew", "192.0.2.1").stderr
+    assert "previous CA" not in run(tmp_path, "renew", "192.0.2.1").stderr
     assert "it is renewed automatically" in run(tmp_path, "renew").stdout
     renewed = run(tmp_path, "renew", "--new-ca")
     assert "names    a.example, 192.0.2.1\n" in renewed.stdout
-    assert "Give each edge a new token" in renewed.stderr
+    assert "Clients that trust only the previous CA" in renewed.stderr
     assert (tmp_path / "tls/public-ca.pem").read_bytes() != ca_cert
 
 
