@@ -16,6 +16,8 @@ MINIO_CONFIG_FILE = "minio-config.json"
 """The file that stores the settings made with `mc admin config` (`api.operator.minio.config.stored`)."""
 BACKUP_PASSWORD_FILE = "backup-password.json"  # noqa: S105 - the name of a file
 """The file with the public key that is derived from the backup password (`api.steward.backup_password`)."""
+GIVEN_FILE = "credentials.given"
+"""The file with a hash of a root secret that the owner gave, if that secret looks like a generated one."""
 RETIRED_FILE = "credentials.retired"
 """The file with a hash of each root secret that `trilith key rotate-root` has replaced.
 
@@ -78,6 +80,7 @@ HOST_FILES = (
     HostFile("credentials.json.accepted", is_set_aside=True, is_wrapped=True, shared_as=ROOT_KEY),
     HostFile("credentials.json", is_needed=True, in_setup=True, is_set_aside=True, is_wrapped=True, shared_as=ROOT_KEY),
     HostFile(RETIRED_FILE, in_setup=True),
+    HostFile(GIVEN_FILE),
     HostFile("tls/ca.key", shared_as=CA_KEY),
     HostFile("tls/public-ca.key", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public-ca.pem", in_setup=True, shared_as=CERTIFICATE),

@@ -45,6 +45,7 @@ from cluster.local.hosts import (
     record_cluster_folder_path,
     refuse_copied_folder,
 )
+from cluster.local.key_files import record_given_secret
 from cluster.local.key_wrapping import apply_master_key_at_start
 from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
@@ -82,6 +83,9 @@ def run_host(
     with open_folders(spec) if folders is None else contextlib.nullcontext(folders) as opened:
         if not spec.is_server and (config := load(opened.base / FILE_NAME)).is_server and config.api:
             refuse_well_known_root_key(config, read_root_key(spec.root_key_file))
+        with contextlib.suppress(Refused, OSError):  # only a new cluster needs the given root key
+            if not spec.is_server and (key := read_root_key(spec.root_key_file)):
+                record_given_secret(load(opened.base / FILE_NAME), key.secret_key)
         return _run_nodes_with_restarts(spec, opened, steps, early or StartupListenSocket())
 
 

@@ -28,6 +28,7 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.host_files import BACKUP_PASSWORD_FILE
 from cluster.identity import read_cluster_keys, read_credentials
+from cluster.local.key_files import may_be_generated_secret
 from cluster.sealing import ClusterKeys, DerivedKey
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX
 
@@ -41,9 +42,6 @@ _KEY_BYTES = 32
 _CONTEXT = b"trilith 2027 backup password v1"
 _LENGTHS = range(8, 1025)
 _STORED_FILE = "backup-keys.json"
-
-_GENERATED = re.compile(r"(?![0-9a-f]+$)[A-Za-z0-9_-]{40}")
-"""The form of the root secrets that any release has generated. No file records who made a secret."""
 
 _WELL_KNOWN = re.compile(
     r"(?:minio|trilith|admin|root|user|access|secret|key|password|change-?(?:me|it)|long|[-_ ]|123\d*)+",
@@ -79,7 +77,7 @@ class BackupPassword:
             stored = msgspec.json.decode(file.read_bytes(), type=_PublicHalf)
         except FileNotFoundError:
             root = given or read_credentials(config.path(config.identity.credentials)).secret_key
-            if (not given and _GENERATED.fullmatch(root)) or _is_well_known(root):
+            if (not given and may_be_generated_secret(config, root)) or _is_well_known(root):
                 return None
             return cls("root", hashlib.sha256(config.cluster_id.encode()).digest()[:_SALT_BYTES], root.encode())
         except (OSError, *UNDECODABLE) as error:

@@ -16,7 +16,7 @@ import trio
 from api.runtime.workers.worker import Worker
 from api.steward.backup_password import current_tag, read_stored_tags
 from cluster.config import Config
-from cluster.host_files import BACKUP_FOLDER, BACKUP_PASSWORD_FILE
+from cluster.host_files import BACKUP_FOLDER, BACKUP_PASSWORD_FILE, GIVEN_FILE
 from cluster.identity import file_version
 from cluster.local.hosts import own_host_address
 from cluster.log import get_logger
@@ -40,7 +40,7 @@ MAINTENANCE_RETRY_S = 120.0
 """The initial delay before a failed cleanup of a backup destination (removing old runs, locking files) is retried. The
 delay grows with the age of the failure, up to an hour."""
 
-_KEY_FILES = ("cluster.key", "credentials.json", BACKUP_PASSWORD_FILE)
+_KEY_FILES = ("cluster.key", "credentials.json", GIVEN_FILE, BACKUP_PASSWORD_FILE)
 
 _log = get_logger("steward")
 

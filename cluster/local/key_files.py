@@ -8,9 +8,10 @@ root secret is being rotated, `credentials.json.accepted` lists the secrets that
 
 import hashlib
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,7 @@ import msgspec
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
-from cluster.host_files import RETIRED_FILE
+from cluster.host_files import GIVEN_FILE, RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
 from cluster.linux import fcntl
 from cluster.local.sections import lock_file_for_change
@@ -186,6 +187,22 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
             accepted.unlink()
             spread()
     return now + OVERLAP_S
+
+
+def record_given_secret(config: Config, secret: str) -> None:
+    """Record that the owner knows a root secret, because the owner has given it to this host."""
+    if may_be_generated_secret(config, secret):
+        with suppress(OSError):  # the secret then counts as generated, which is safe
+            write_file(Path(config.base, GIVEN_FILE), hashlib.sha256(secret.encode()).digest(), 0o600)
+
+
+def may_be_generated_secret(config: Config, secret: str) -> bool:
+    """Return whether a root secret has the form that any release generates, and the owner has never given it."""
+    if not re.fullmatch(r"(?![0-9a-f]+$)[A-Za-z0-9_-]{40}", secret):
+        return False
+    with suppress(OSError):
+        return Path(config.base, GIVEN_FILE).read_bytes() != hashlib.sha256(secret.encode()).digest()
+    return True
 
 
 def is_retired_secret(config: Config, secret: str) -> bool:

@@ -389,3 +389,11 @@ def test_a_cluster_from_a_run_with_a_replaced_password_gets_the_new_password():
     site.wait_ok()
     site.run("backup", "add", later := site.new_drive("later").folder / "b")
     site.run("backup", "verify", later, env=BACKUP_PASSWORD_ENV)
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("command", ["server", "up"])
+def test_a_given_root_password_opens_a_backup_even_if_it_looks_generated(command):
+    (site := Site(key=("owner", "Zq" * 20))).start(command=command)
+    site.run("backup", "verify", back_up(site), env={"TRILITH_BACKUP_PASSWORD": site.key[1]})
+    site.wait_ok()

@@ -19,6 +19,7 @@ from api.host.sharing import ChangePublisher
 from api.steward.backup_password import NEEDS_KEY_FILE, BackupPassword, encode_password_file
 from api.steward.host_sync.items import encode_contents
 from cluster.config import Config
+from cluster.disk import is_read_only
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.host_files import BACKUP_PASSWORD
@@ -123,6 +124,8 @@ def _ask_for_new_password() -> str:
 
 def _publish_password(config: Config, password: str) -> None:
     content = encode_contents([encode_password_file(password)])
+    if is_read_only(Path(config.home)):
+        raise Unavailable("NotStored", f"{config.home} is read-only")
     (sharing := ChangePublisher(config)).publish({BACKUP_PASSWORD: content})
     wait_until_host_files_saved(Path(config.base))
     print_message("the backup password is set")

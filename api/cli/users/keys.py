@@ -39,7 +39,7 @@ from cluster.errors import Refused
 from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.identity import random_credentials, read_credentials
 from cluster.input_files import input_file_name, read_secret, read_text
-from cluster.local.key_files import replace_root_secret
+from cluster.local.key_files import record_given_secret, replace_root_secret
 lazy from api.host.sharing import ChangePublisher
 lazy from cluster.host_files import ROOT_KEY
 
@@ -237,6 +237,8 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
         )
     sharing = ChangePublisher(config)
     until_s = replace_root_secret(config, secret, lambda: sharing.publish_local_files(ROOT_KEY), revoke=revoke)
+    if secret_key_file is not None:
+        record_given_secret(config, secret)
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     click.echo("the root key has a new secret key, which `trilith key show-root` prints")
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")

@@ -15,7 +15,7 @@ from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.local.hosts import is_reachable_by_other_hosts
-from cluster.local.key_files import accepted_secrets_file, hash_root_secret, is_retired_secret
+from cluster.local.key_files import accepted_secrets_file, hash_root_secret, is_retired_secret, record_given_secret
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
@@ -72,6 +72,8 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
         accepted_secrets_file(config).unlink(missing_ok=True)
         write_credentials(file, wanted)
         yield "the root key has changed; the previous key is rejected from now on"
+    if secret == key.secret_key:
+        record_given_secret(config, secret)
 
 
 def _refuse_new_password(config: Config, given: str, current: Credentials) -> None:
