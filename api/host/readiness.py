@@ -54,6 +54,7 @@ def startup_wait_reason(facts: StatusJson, own: Collection[str], failed: Collect
     is_refused = any(
         member.get("refusal") in _UNWRITABLE_CODES for member in facts["members"] if member["name"] == facts["leader"]
     )
+    is_refused |= _is_older_than_mirror(facts)
     return None if facts["ready"] or is_refused or nodes.keys() & failed else _UNREGISTERED_MESSAGE
 
 
@@ -94,6 +95,8 @@ def find_not_ready_reasons(
         return NotReadyReasons(facts["leader"] is not None, nodes, other_cluster_advice(foreign[0]), False)
     if upgrade := _upgrade_finding(facts):
         return NotReadyReasons(False, nodes, upgrade["text"])
+    if _is_older_than_mirror(facts):
+        return NotReadyReasons(False, nodes, facts["reasons"][0])
     if facts["leader"] is None:
         cluster = _describe_lost_quorum(facts)
     elif facts["state"] == "unavailable":
@@ -154,6 +157,11 @@ def _upgrade_finding(facts: StatusJson) -> StatusJson | None:
     return next(
         (one for one in facts["findings"] if (one["subject"], one["severity"]) == ("level", "unavailable")), None
     )
+
+
+def _is_older_than_mirror(facts: StatusJson) -> bool:
+    """Return whether nothing is served because a mirror has changes that the members lack."""
+    return any((one["subject"], one["severity"]) == ("mirrors", "unavailable") for one in facts["findings"])
 
 
 def _public_port_errors(facts: StatusJson, own: Collection[str]) -> dict[str, str]:
