@@ -26,6 +26,7 @@ from cluster.disk import sync_directory
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_layout import read_layout
+from cluster.local.standby import is_standby
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.work_folder import server_folders
@@ -55,9 +56,10 @@ class PairLayout(NamedTuple):
 def read_pair_layout(config: Config, member: str) -> PairLayout:
     """Return whether the host is a server whose two drives both have all objects, and its disks. Blocks.
 
-    Such a server cannot store chunks without one of the drives either.
+    Such a server cannot store chunks without one of the drives either. A standby needs no pair, because its mirror
+    lacks the primary's metadata.
     """
-    if not (folders := server_folders(config.base)):
+    if not (folders := server_folders(config.base)) or is_standby(config.base):
         return PairLayout()
     layout = read_layout(config)
     own, other = (

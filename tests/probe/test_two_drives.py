@@ -6,6 +6,7 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from http.client import HTTPException
 from random import Random
 from threading import Event
@@ -120,11 +121,11 @@ def test_a_replaced_drive_that_returns_never_leads(folder, lost):
 
 
 @pytest.mark.simulated
-@pytest.mark.parametrize("lost", [0, 1])
-def test_the_other_drive_accepts_writes_once_the_lost_one_is_removed(folder, lost):
+@pytest.mark.parametrize(("lost", "is_given"), [(0, True), (1, True), (0, False), (1, False)])
+def test_the_other_drive_accepts_writes_once_the_lost_one_is_removed(folder, lost, is_given):
     folders = filled(folder)
     unplug(folders[lost])
-    with Server(*folders) as server:
+    with Server(*folders if is_given else [folders[1 - lost]]) as server:
         assert_serves_only_reads(server)
         trilith("backup", "add", folder / "saved", "--full", "--dir", folders[1 - lost])
         trilith("disk", "remove", folders[lost], "--yes", "--dir", folders[1 - lost])
@@ -143,6 +144,21 @@ def test_a_failover_pauses_nothing_but_a_copy_of_the_mirror_allows_none(folder):
         assert_is_whole(server, folders, OBJECTS)
         assert "no change was lost" in server.findings()
         assert "paused" not in json.dumps(server.status()["findings"])
+
+
+@pytest.mark.simulated
+def test_an_idle_server_syncs_neither_drive(site):
+    site.start(drives=2)
+    site.put("key")
+    time.sleep(360)  # the chunk daemons store their progress once more
+    assert "either drive" in " ".join(site.status()["protection"]["summary"])
+    syncs = []
+    for drive in site.servers[0].drives:
+        drive.wait_for_sync = partial(syncs.append, drive.folder)
+    time.sleep(200)
+    assert not syncs
+    site.put("key", size=100)
+    assert len({*syncs}) == 2
 
 
 class Load:

@@ -435,12 +435,12 @@ def _scan_folder(folder: Path) -> FolderScan:
 
 
 def _with_pair_records(folder: Path, scan: FolderScan) -> FolderScan:
-    members = scan.nodes - scan.disks.keys()
+    members = [name for name in scan.nodes if name.startswith("meta-")]
     mirrors = [one.folder for inner in scan.disks for one in find_complete_mirrors(folder / inner)]
     needed_bytes = sum(file.stat().st_size for one in mirrors for file in one.path.iterdir()) + _NEW_MEMBER_BYTES
     return replace(
         scan,
-        lineage=read_lineage(folder / min(members)) if len(members) == 1 else MemberLineage(),
+        lineage=read_lineage(folder / members[0]) if len(members) == 1 else MemberLineage(),
         complete_mirrors=frozenset((one.cluster_id, one.slot) for one in mirrors),
         has_space_for_failover=bool(mirrors) and Disk().total_and_free_bytes(folder)[1] >= needed_bytes,
     )

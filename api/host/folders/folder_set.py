@@ -222,7 +222,8 @@ class FolderSet(ExitStack):
         for name in (*WRAPPED_FILES, FILE_NAME, STANDBY_FILE):
             require_master_keys(self._copy.files.get(name, b""), self.home / name)
         self._write_all_folders(self._take_folder_into_use, is_start=True)
-        if len(self.folders) > 1 or not self.can_run_without_work_folder():
+        # The removal of a folder that was left out needs a work folder too.
+        if max(len(self.folders), len(self._nodes_by_folder)) > 1 or not self.can_run_without_work_folder():
             self.use_work_folder()
         elif self.is_server and self.folders[0].rotates:
             with suppress_refused("NoWorkFolder"):
