@@ -49,7 +49,6 @@ class VerifyingReader:
         self.pages = pages
         self._check = check
         self._txn = txn
-        self._cursor = txn.cursor()
 
     @property
     def snapshot(self) -> object:
@@ -74,7 +73,8 @@ class VerifyingReader:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
         self.pages.leaf_from(start)
-        if not (cursor := self._cursor).set_range(start):
+        # A used cursor would first read its old page, which is not on the verified path.
+        if not (cursor := self._txn.cursor()).set_range(start):
             return None
         found, stored = cursor.item()
         if (key := found.tobytes()) >= stop:
@@ -149,8 +149,10 @@ class VerifyingRows(LmdbRows):
         if (stored := self._get(key)) is None:
             return None
         leaf = self._pages.leaf_for(key)
-        if key == leaf.last:
-            leaf.last = b""
+        if key >= leaf.last:
+            self._pages.leaf_from(key + b"\0")  # LMDB moves its cursors from the deleted row to the next leaf
+            if key == leaf.last:
+                leaf.last = b""
         size = len(key) + len(stored) + _NODE_BYTES
         leaf.used -= size
         self._pages.changed_bytes += size

@@ -30,7 +30,7 @@ from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier
 from metaraft.storage.database import Store
 from metaraft.storage.inodes import read_inode_id
 from metaraft.storage.member_folder import initial_membership
-from metaraft.storage.page_tracker import save_checksums_of_copy
+from metaraft.storage.page_tracker import save_checksums_of_copy_in_thread
 from metaraft.storage.stamp import database_file_path, read_stamp, write_stamp
 
 WORK_FOLDER_NAME = "compact"
@@ -102,7 +102,7 @@ class Compaction:
             with self._copier.begin_copy("a compaction") as progress:
                 await in_thread(self._create_empty_copy_file)
                 snapshot = await progress.write_to_file(file := self._work_folder / DATA_FILE, hashes=False)
-                await in_thread(save_checksums_of_copy, file)
+                await save_checksums_of_copy_in_thread(file)
                 await verify_snapshot_in_thread(file, snapshot, progress.begin_progress_step("check", snapshot.size))
                 self._copy = copy = await in_thread(self._open_compacted_copy)
                 await self._apply_log_until_nearly_current(copy)

@@ -25,7 +25,7 @@ from typing import Literal
 import msgspec
 import trio
 
-from cluster.errors import Unavailable, error_from_wire
+from cluster.errors import Corrupt, Unavailable, error_from_wire
 from cluster.limits import KIB, MIB, Limits
 from cluster.memory import memory_budget
 from cluster.tasks import cancel_after_unfrozen_time, in_thread, open_unwrapping_nursery
@@ -161,6 +161,10 @@ class DatabaseCopy:
             keys, is_all = spool.take_keys(transaction, 0 if has_backlog else batch_bytes // 4)
             copied = await run(Read(keys, is_all))
             assert isinstance(copied, Copied)
+            # Outdated pages can add up to a valid earlier state, which the set hash does not reveal.
+            if copied.stored.index < self.index:
+                message = f"the database has applied log entry {self.index}, but returns entry {copied.stored.index}"
+                raise Corrupt("StoreRot", message)
             self.index, self.fraction_done, self.size = copied.stored.index, copied.share, copied.size
             self.has_changes |= copied.changes > 0
             has_backlog = copied.has_backlog

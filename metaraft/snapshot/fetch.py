@@ -56,7 +56,7 @@ from metaraft.snapshot.snapshot_file import (
     verify_snapshot_in_thread,
 )
 from metaraft.storage.applier import DiskFailed, translate_disk_errors
-from metaraft.storage.page_tracker import save_checksums_of_copy
+from metaraft.storage.page_tracker import save_checksums_of_copy_in_thread
 
 BATCHES_PER_WRITE = 4
 """How many batches of rows are written in one call to a thread."""
@@ -321,7 +321,7 @@ class SnapshotFetcher:
         snapshot, partial_file.bytes_verified = partial_file.complete, 0
         assert snapshot is not None, "the snapshot must be complete before it is verified"
         try:
-            await trio.to_thread.run_sync(save_checksums_of_copy, self._file)
+            await save_checksums_of_copy_in_thread(self._file)
             await verify_snapshot_in_thread(self._file, snapshot, partial_file.add_verified_bytes)
         except OSError as error:
             raise DiskFailed(f"{self._file} cannot be read: {error}") from error

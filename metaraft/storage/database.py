@@ -219,11 +219,13 @@ class Store:
         """Create the state machine from the last committed rows."""
         with translate_lmdb_errors(self._directory):
             txn, rows = self._tracker.begin(0)
-            with txn:
+            try:
                 applied = inspect.read_applied_index_row(rows)
                 self._rows = _CurrentRows(rows)
                 self._machine = Machine(self._rows)
                 self._tracker.confirm(rows)
+            finally:
+                txn.abort()
         self._second = self._machine.state_time_ms // HASH_POINT_INTERVAL_MS
         self._failed = False
         return applied
@@ -402,6 +404,7 @@ class Store:
         except BaseException:
             with self._disable_writes_on_error():
                 self._abort_transaction(begun.txn)
+                self._tracker.raise_if_damaged()
                 raise
         self._open = begun
         return results

@@ -41,8 +41,10 @@ _CACHE_BYTES_PER_SORTED_PAGE = 2 * KIB
 memory."""
 
 
-def compute_checksums(tree: Tree, file: Path, transaction: int, checksums: PageChecksums) -> None:
-    """Fill the table from the pages as they are. Raises OSError if the drive fails.
+def compute_checksums(
+    tree: Tree, file: Path, transaction: int, checksums: PageChecksums, on_piece: Callable[[], object] = int
+) -> None:
+    """Fill the table from the pages as they are. `on_piece` may raise to stop. Raises OSError if the drive fails.
 
     Verify the rows afterwards, not before, so that no page can become outdated between the two steps unnoticed.
     """
@@ -52,6 +54,7 @@ def compute_checksums(tree: Tree, file: Path, transaction: int, checksums: PageC
             raise damaged_page_error(transaction & 1, "names a wrong size")
         checksums.grow(last_page)
         for first in range(0, last_page + 1, MIB // size):
+            on_piece()
             piece = memoryview(opened.read(min(MIB, (last_page + 1 - first) * size)))
             for at in range(0, len(piece), size):
                 checksums.entries[first + at // size] = page_checksum(piece[at : at + size])

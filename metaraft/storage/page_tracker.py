@@ -9,11 +9,13 @@
 * A database without a matching file is verified completely before it is used (`metaraft.storage.page_check`).
 """
 
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 import lmdb
+import trio
 
 from cluster.errors import Corrupt
 from cluster.log import get_logger
@@ -81,6 +83,11 @@ class PageTracker:
         for number in others if commits else ():
             self.tree.preload_page(number, self._free.last_page)
         rows.confirm(others if all(map(bytes.startswith, *self._oldest_free, strict=True)) else free)
+
+    def raise_if_damaged(self) -> None:
+        """Raise Corrupt if a page of a failed transaction has changed since it was verified. Such a page can cause any
+        error in LMDB or in the state machine."""
+        self._pages.confirm(self._free.pages[:_OLDEST_FREE_LIST_PAGES])
 
     def commit(self, txn: lmdb.Transaction[memoryview]) -> None:
         """Commit the transaction, and enter its pages into the table. Call `save` afterwards."""
@@ -158,12 +165,18 @@ def _checksums_of_new_pages(tree: Tree, numbers: list[int], transaction: int, la
     return found
 
 
-def save_checksums_of_copy(database: Path) -> None:
+def save_checksums_of_copy(database: Path, on_piece: Callable[[], object] = int) -> None:
     """Save the page checksums of a closed copy of a database, so that it opens without a full check. The caller must
     verify all rows of the copy afterwards.
 
     Raises Corrupt if the file is damaged, and OSError if it cannot be read.
     """
     with translate_lmdb_errors(database), closing(open_file_read_only(database)) as env:
-        compute_checksums(Tree(env), database, (info := env.info())["last_txnid"], checksums := PageChecksums.create())
+        info, checksums = env.info(), PageChecksums.create()
+        compute_checksums(Tree(env), database, info["last_txnid"], checksums, on_piece)
         ChecksumFile(database, checksums).rewrite(info["last_pgno"])
+
+
+async def save_checksums_of_copy_in_thread(database: Path) -> None:
+    """Run `save_checksums_of_copy` in a thread, which a cancellation stops."""
+    await trio.to_thread.run_sync(save_checksums_of_copy, database, trio.from_thread.check_cancelled)

@@ -4,6 +4,8 @@ import mmap
 import os
 from contextlib import contextmanager
 
+import lmdb
+
 from cluster.limits import GIB
 from metaraft.recovery.salvage.pages import NO_PAGE, PageParser
 from metaraft.rows.encoding import encode_row
@@ -77,6 +79,9 @@ class Tracked:
                 if commits:
                     self.tracker.commit(txn)
                     self.set_hash = rows.set_hash
+            except lmdb.Error, AssertionError:
+                self.tracker.raise_if_damaged()
+                raise
             finally:
                 txn.abort()
         if saves:

@@ -23,7 +23,7 @@ from metaraft.snapshot.snapshot_file import (
     require_free_space,
     verify_snapshot_in_thread,
 )
-from metaraft.storage.page_tracker import save_checksums_of_copy
+from metaraft.storage.page_tracker import save_checksums_of_copy_in_thread
 
 _RETRY_S = 0.5
 
@@ -53,7 +53,7 @@ async def download_database(link: PrimaryLink, folder: Path, index_min: int, on_
     if sink.blake3 != snapshot.blake3:
         raise Unavailable("CopyFailed", "the primary's metadata has arrived with wrong bytes")
     try:
-        await in_thread(save_checksums_of_copy, folder / DATA_FILE)
+        await save_checksums_of_copy_in_thread(folder / DATA_FILE)
         await verify_snapshot_in_thread(folder / DATA_FILE, snapshot, int)
     except Corrupt as error:
         raise Unavailable("CopyFailed", error.message) from error

@@ -16,6 +16,7 @@ import trio
 import trio.lowlevel
 
 from cluster.errors import Refused
+from cluster.exit_codes import RoleExit
 from cluster.limits import Limits, Timings
 from cluster.rpc import client
 from cluster.rpc.server import Channel
@@ -28,13 +29,15 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ListObjects
-from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.storage.member_folder import store_directory
+from metaraft.storage.quarantine import is_quarantined
 from tests.long_timeouts import LONG_TIMEOUTS
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
+from tests.metaraft.tracked_rows import PAGE, overwrite, page_of
 from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 
@@ -212,6 +215,28 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
         await until(world.writer.status, equal_rows)
         assert not await world.is_direct()
         assert await world.read() == b"first"
+
+
+async def test_a_page_whose_write_was_lost_is_not_read_directly_and_stops_the_member() -> None:
+    async with running() as world:
+        slot, config = world.writer.leader, world.processes.config
+        file = store_directory(config, config.member[slot - 1]) / DATA_FILE
+        others = [put(f"{name}{number}", bytes(PAGE // 8)) for name in "az" for number in range(10)]
+        for command in others:
+            await world.writer.commit(command, deadline=soon())
+        for number in itertools.count():
+            await until(world.writer.status, equal_rows)
+            before = file.read_bytes()[: 256 * PAGE]
+            await world.write(content := b"balance %03d" % number)
+            await until(world.writer.status, equal_rows)
+            if b"balance" in (old := page_of(before, place := file.read_bytes().index(content) // PAGE)):
+                break
+        await world.wait_direct()
+        overwrite(file, place, old)
+        assert not await world.is_direct()
+        assert await world.read() == content
+        assert await world.processes.wait(slot) == RoleExit.DISK
+        assert is_quarantined(file.parent)
 
 
 async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:

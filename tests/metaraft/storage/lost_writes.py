@@ -1,23 +1,32 @@
-"""A drive that loses writes: a page keeps the content that its place in the file had before.
+"""`DIRECTORY SEED FAULTS` loses writes of pages, and prints the outcomes. As on a real drive, the place of such a page
+keeps its previous content.
 
 A seeded workload commits to one database. After each commit, some trials each copy its files, lose the last write of
-one page, and then read and write the copy. A trial's outcome is its worst answer: right, error or wrong.
+one page, and then read and write the copy. A trial's outcome is its worst answer: right, error, crash or wrong.
 """
 
+import json
+import os
 import shutil
+import sys
+import traceback
 from collections import Counter, defaultdict
 from contextlib import ExitStack, suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 
 from cluster.errors import Corrupt
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.tree import MAX_KEY
 from metaraft.storage.checksum_file import checksum_file_path
+from metaraft.storage.inspect import read_applied_index_row
 from tests.metaraft.tracked_rows import PAGE, Tracked, create, overwrite, page_of, pages_in_use
 
 MOMENTS = "running", "in a transaction", "clean stop", "crash", "no checksums"
 """When the old page appears. A crash also loses the checksums of the last commit."""
+
+OUTCOMES = "right", "error", "wrong"
 
 SCALE = PAGE // 4096
 KEYS = [b"\1" + b"photos/" * 40 * min(SCALE, 4) + b"%03d" % number for number in range(300)]
@@ -97,8 +106,7 @@ def _read(database, rows, keys):
 
 
 def _try_fault(rng, folder, moment, lose, history, keys):
-    """The outcome of one trial. `history` has the rows of the last two commits, the newest first."""
-    rows = history[0]
+    """The outcome of one trial. `history` has the rows after each commit, by its applied index."""
     if moment not in MOMENTS[:2]:
         lose()
     try:
@@ -107,9 +115,9 @@ def _try_fault(rng, folder, moment, lose, history, keys):
         assert moment not in MOMENTS[:2], "an intact database was rejected"
         return "error"
     with database:
-        # Without its last header, the database opens at the commit before, and the member applies its log again.
-        if database.env.info()["last_txnid"] < history[-1]:
-            rows = history[1]
+        # The database may open in a complete earlier state, and the member then applies its log from there. That
+        # happens without the last header, or if the lost page has the applied index and all rows that changed since.
+        rows = history[database.read(read_applied_index_row).index]
         if moment == "running":
             lose()
         try:
@@ -130,24 +138,34 @@ def _try_fault(rng, folder, moment, lose, history, keys):
             return "wrong"
 
 
+def _in_child_process(trial):
+    """LMDB may crash if a page changes after it was verified."""
+    if not (pid := os.fork()):
+        try:
+            os._exit(OUTCOMES.index(trial()))
+        except BaseException:  # noqa: BLE001
+            traceback.print_exc()
+            os._exit(len(OUTCOMES))
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    return OUTCOMES[code] if code >= 0 else "crash"
+
+
 def run(folder, seed, faults):
     """Return the outcomes of this many lost writes, by kind of page and by moment."""
     rng, rows = Random(seed), {key: bytes(100) for key in KEYS[::2]}
     file, outcomes = create(folder / "original", rows.items()), defaultdict(Counter)
-    previous, trial, done = {}, folder / "trial", 0
+    previous, history, trial, done = {}, {1: rows}, folder / "trial", 0
     with Tracked(file.parent) as database, ExitStack() as old_reader:
         while done < faults:
             if rng.random() < 0.03:  # a long read makes the free list grow
                 old_reader.close()
                 if rng.random() < 0.3:
                     old_reader.enter_context(database.env.begin())
-            before, earlier_rows, earlier_sums = file.read_bytes(), rows, checksum_file_path(file).read_bytes()
+            before, earlier_sums = file.read_bytes(), checksum_file_path(file).read_bytes()
             rows = _write(database, rows, plan_changes(rng, rows), int)
             assert database.all_rows() == rows
-            pages, history = (
-                pages_in_use(after := file.read_bytes()),
-                (rows, earlier_rows, database.env.info()["last_txnid"]),
-            )
+            history[database.read(read_applied_index_row).index] = rows
+            pages = pages_in_use(after := file.read_bytes())
             written = [number for number in pages if page_of(before, number) != page_of(after, number)]
             previous |= {number: page_of(before, number) for number in written}
             for _ in range(min(TRIALS_PER_COMMIT, faults - done)):
@@ -165,8 +183,14 @@ def run(folder, seed, faults):
                     checksum_file_path(trial / DATA_FILE).write_bytes(sums)
                 keys = [key for key in KEYS if low <= key < high] or KEYS
                 lose = partial(overwrite, trial / DATA_FILE, number, old)
-                outcome = _try_fault(rng, trial, moment, lose, history, rng.sample(keys, min(len(keys), 6)))
+                keys = rng.sample(keys, min(len(keys), 6))
+                attempt = partial(_try_fault, Random(rng.random()), trial, moment, lose, history, keys)
+                outcome = _in_child_process(attempt) if moment == "in a transaction" else attempt()
                 outcomes[kind][outcome] += 1
                 outcomes[moment][outcome] += 1
                 done += 1
     return outcomes
+
+
+if __name__ == "__main__":
+    print(json.dumps(run(Path(sys.argv[1]), *map(int, sys.argv[2:]))))  # noqa: T201  # the parent reads it

@@ -28,7 +28,9 @@ from metaraft.protocol.queries.users import GetAccessKey, GetUser, ListUsers
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, open_file_read_only
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Kind, prefix_range_end
+from metaraft.rows.schema import APPLIED_KEY, Kind, prefix_range_end
+from metaraft.snapshot.copier import DatabaseCopier
+from metaraft.snapshot.snapshot_file import verify_snapshot
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.database import Store
 from metaraft.storage.page_tracker import save_checksums_of_copy
@@ -36,6 +38,8 @@ from metaraft.storage.quarantine import quarantine
 from tests.metaraft.corruption import writing
 from tests.metaraft.databases import CLUSTER, SMALL, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.metadata import COPIES, START_MS, LogEntry, ask, batch, encode, envelope, key_of, put
+from tests.metaraft.tracked_rows import PAGE, page_of
+from tests.metaraft.tracked_rows import overwrite as overwrite_page
 
 
 @pytest.fixture
@@ -330,6 +334,59 @@ def test_every_access_to_a_corrupt_row_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(Corrupt):
         store.apply([put_entry(3, b"new")])
     store.close()
+
+
+def lose_write_of_key(store: Store) -> None:
+    """Overwrite `k0` until its leaf returns to a place that had it before, and then restore that place."""
+    file = store.directory / DATA_FILE
+    for index in range(store.applied + 1, store.applied + 60):
+        before = file.read_bytes()
+        store.apply([put_entry(index, content := b"balance %03d" % index)])
+        place = file.read_bytes().index(content) // PAGE
+        if b"balance" in (old := page_of(before, place)):
+            return overwrite_page(file, place, old)
+    raise AssertionError("no leaf has returned to its place")
+
+
+def fill_other_leaves(store: Store, key_prefix: str) -> None:
+    others = [envelope(put(f"{key_prefix}{n}", bytes(PAGE // 8)), key_of(10_000 + n), START_MS) for n in range(200)]
+    store.apply([BUCKET, LogEntry(2, batch(START_MS, others))])
+
+
+def test_no_query_command_or_scrub_accepts_a_page_whose_write_was_lost(tmp_path: Path) -> None:
+    with closing(new_store(tmp_path / "s")) as store:
+        fill_other_leaves(store, "a")
+        lose_write_of_key(store)
+        for query in (GetObject("b", "k0"), ListObjects("b")):
+            with pytest.raises(Corrupt, match="last written"):
+                answer(store, query)
+        with pytest.raises(Corrupt, match="last written"):
+            store.scrub.scrub_next_rows(60)
+        with pytest.raises(Corrupt, match="last written"):
+            store.execute([put_entry(store.applied + 1, b"new")])
+
+
+@pytest.mark.parametrize(("key_prefix", "error"), [("z", "returns entry"), ("a", "checksum of all rows")])
+async def test_no_copy_with_a_page_whose_write_was_lost_is_accepted(tmp_path, key_prefix, error):
+    """If the other keys follow `k0`, the outdated leaf also has the applied index and the set hash."""
+    (file := tmp_path / "copy").touch()
+    with closing(new_store(tmp_path / "s")) as store:
+        fill_other_leaves(store, key_prefix)
+        lose_write_of_key(store)
+        with DatabaseCopier(store, SMALL).begin_copy("a compaction") as copy, pytest.raises(Corrupt, match=error):
+            verify_snapshot(file, await copy.write_to_file(file))
+
+
+def test_an_error_that_a_changing_page_causes_counts_as_damage(tmp_path, monkeypatch):
+    def apply_on_changing_page(_batch):
+        store._rows.get(APPLIED_KEY)
+        overwrite_page(tmp_path / "s" / DATA_FILE, store._tracker._pages.root[1], bytes(PAGE))
+        raise AssertionError
+
+    with closing(new_store(tmp_path / "s")) as store:
+        monkeypatch.setattr(store._machine, "apply", apply_on_changing_page)
+        with pytest.raises(Corrupt, match="last written"):
+            store.apply([BUCKET])
 
 
 def test_reading_all_rows_detects_a_missing_one(tmp_path: Path) -> None:

@@ -1,7 +1,10 @@
 """No lost write of a page causes a wrong read, and no intact database is rejected or verified without need."""
 
 import errno
+import json
 import os
+import subprocess
+import sys
 from collections import Counter
 from contextlib import ExitStack
 from random import Random
@@ -61,14 +64,18 @@ def lose_write_of_hot_key(database, **options):
 
 @pytest.mark.parametrize(
     ("seeds", "faults"),
-    [pytest.param(1, 150, id="quick"), pytest.param(10, 1000, marks=pytest.mark.soak, id="10000")],
+    [
+        pytest.param(1, 200, marks=pytest.mark.slow, id="200"),
+        pytest.param(10, 1000, marks=pytest.mark.long, id="10000"),
+    ],
 )
 def test_no_lost_write_causes_a_wrong_answer(tmp_path, seeds, faults):
     totals = {}
     for seed in range(seeds):
         (folder := tmp_path / str(seed)).mkdir()
-        for name, outcomes in lost_writes.run(folder, seed, faults).items():
-            totals[name] = totals.get(name, Counter()) + outcomes
+        command = [sys.executable, "-m", lost_writes.__name__, folder, str(seed), str(faults)]
+        for name, outcomes in json.loads(subprocess.check_output(command)).items():
+            totals[name] = totals.get(name, Counter()) + Counter(outcomes)
     print(*sorted(totals.items()), sep="\n")  # noqa: T201  # the figures of docs/evidence.md
     assert not any(one["wrong"] for one in totals.values())
     kinds = "leaf", "branch", "overflow", "free list", "header", "all but the first sector"
@@ -248,7 +255,7 @@ def test_a_transaction_that_may_spill_compares_its_rows_with_its_changes(file, m
             writer._txn.delete(key)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.skipif(PAGE > 4096, reason="the transaction would take gigabytes")
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_lost_write_of_a_spilled_page_is_found_before_the_commit(tmp_path, is_lost):
