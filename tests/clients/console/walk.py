@@ -146,6 +146,8 @@ def change_settings(visitor: Visitor) -> None:
     assert visitor.field("Error page").input_value() == "404.html"
     visitor.finish("Website", "Cancel")
     visitor.press("Turn off")
+    visitor.see("still public through the access mode public-read")
+    page.locator(".notice.bad").get_by_role("button").click()
     visitor.see("The public objects of this bucket can be served")
     set_lifecycle(visitor)
     visitor.press("Edit the tags")
