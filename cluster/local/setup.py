@@ -122,6 +122,7 @@ def encode_host_config_backup(config: Config) -> bytes:
     )
     values = msgspec.to_builtins(blank.apply_to_config(config))
     del values["alerts"]  # `Secrets` has this section
+    del values["ambiguous_durations"]  # is no setting, and a standby of version 0.5.0 would refuse it
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
         _with_checksum(

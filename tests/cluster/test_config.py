@@ -25,6 +25,7 @@ from cluster.config import (
 )
 from cluster.errors import Refused
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
+from cluster.local.setup import decode_host_config_backup, encode_host_config_backup
 
 
 def member(slot: int) -> MemberConfig:
@@ -286,6 +287,7 @@ def test_a_stored_capital_m_opens_and_never_shortens_a_default(tmp_path: Path) -
     found = load(written(tmp_path, dump(config()) + '[timings]\ntrash_s = "1M"\nabsent_after_s = "30 M"\n'))
     assert found.timings == Timings(absent_after_s=1800)
     assert found.ambiguous_durations == (("timings.trash_s", "1M"), ("timings.absent_after_s", "30 M"))
+    assert "ambiguous_durations" not in decode_host_config_backup(encode_host_config_backup(found)).values
 
 
 @pytest.mark.parametrize(
