@@ -212,7 +212,7 @@ def test_a_drill_disturbs_no_site_and_fails_for_a_missing_chunk(site):
 
 def test_a_standby_repairs_bit_rot_and_a_replaced_drive_from_the_primary(site):
     first, second = start_pair(site, standby_drives=3, timings={"chunk_scrub_s": 30.0})
-    bodies = {f"k{number}": site.put(f"k{number}", 300_000 + number) for number in range(8)}
+    bodies = {f"k{number}": site.put(f"k{number}", 75_000 + number) for number in range(32)}
     wait_until_caught_up(second)
     second.running.stop()
     assert replicas_below(second.drives[2].folder)
