@@ -18,4 +18,4 @@ def run_command() -> None:
         import_server_core()
         main()
     else:
-        run_like_a_command(main)
+        run_like_a_command(lambda: main())  # noqa: PLW0108 - passing `main` would import it before the mode is set

@@ -22,7 +22,6 @@ lazy from cryptography import exceptions
 lazy from cryptography.hazmat.primitives import hpke
 lazy from cryptography.hazmat.primitives.asymmetric import x25519
 
-from api.client.value_warnings import has_unexpanded_variable
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
@@ -31,6 +30,7 @@ from cluster.identity import read_cluster_keys, read_credentials
 from cluster.local.key_files import may_be_generated_secret
 from cluster.sealing import ClusterKeys, DerivedKey
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX
+lazy from api.client.value_warnings import has_unexpanded_variable
 
 type PasswordSource = Literal["backup", "root"]
 
