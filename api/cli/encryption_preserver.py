@@ -4,76 +4,80 @@ As in S3, the cluster encrypts a new object according to the request or the buck
 requests the source object's encryption whenever that is stronger than the bucket's default.
 """
 
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from api.cli.output import print_message
 from api.client import objects
 from api.client.encryption import kms_or_sse_s3_headers
 from api.client.http import Client, decode
+from api.client.multipart import abort_upload
 from api.client.names import Name
-from api.client.paths import bucket_path
+from api.client.paths import bucket_path, uploads_path
 from api.client.progress import escape_for_terminal
-from cluster.errors import suppress_refused
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.encryption import BucketEncryption
 
 
 class EncryptionPreserver:
-    """Chooses the encryption for objects that are copied or rewritten into a bucket. Warns once about each result that
-    may surprise the user."""
+    """Chooses the encryption for objects that are copied or rewritten into a bucket. Prints one note about each result
+    that may surprise the user."""
 
     def __init__(self, client: Client, bucket: str) -> None:
         self._client = client
         self._bucket = bucket
+        self._default: BucketEncryption | None = None
+        self._has_read_default = False
         self._printed_warnings: set[str] = set()
 
-    def encryption_headers(self, source: Name | None = None) -> dict[str, str]:
-        """Return the encryption headers to add for a copy or a new version of the object `source`. The result is empty
-        if the command's options already specify a key."""
-        asked = {name: value for name, value in self._client.encryption.items() if "copy-source" not in name}
+    def encryption_headers(self, target: Name, source: Name | None = None) -> dict[str, str]:
+        """Return the encryption headers to add for `target`, which is a copy or a new version of the object `source`.
+        The result is empty if the command's options already specify a key. Raises as `encryption_to_request`."""
+        asked = self._headers_from_options
         if asked and asked != kms_or_sse_s3_headers(None):
             return {}
-        kept = None if source is None else self.encryption_to_request(source, self.fetch_object_metadata(source))
-        if kept is not None:
+        if source and (kept := self.encryption_to_request(target, source, self.fetch_object_metadata(source))):
             return kms_or_sse_s3_headers(kept.get("key"))
-        if (
-            asked
-            and self._bucket_default_encryption is not None
-            and self._bucket_default_encryption.protection_level > 1
-        ):
-            return kms_or_sse_s3_headers(self._bucket_default_encryption.key)
+        if asked and (default := self._default_encryption(target)) and default.protection_level > 1:
+            return kms_or_sse_s3_headers(default.key)
         return {}
 
     def fetch_object_metadata(self, name: Name) -> dict[str, Any]:
         """Fetch an object's metadata. Return an empty dict if it cannot be read; the write that follows then reports
         the reason."""
-        with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchBucket", "MethodNotAllowed", "AccessDenied"):
+        codes = ("NoSuchKey", "NoSuchVersion", "NoSuchBucket", "MethodNotAllowed", "AccessDenied")
+        with suppress_refused(*codes), self._without_options():
             return objects.stat(self._client, name)
         return {}
 
-    def encryption_to_request(self, source: Name, metadata: Mapping[str, Any]) -> dict[str, str] | None:
-        """Return the encryption that the new object must request to match the object `source`, whose metadata is
-        `metadata`. Return None if nothing should be requested."""
+    def encryption_to_request(self, target: Name, source: Name, metadata: Mapping[str, Any]) -> dict[str, str] | None:
+        """Return the encryption that `target` must request to match the object `source`, whose metadata is `metadata`.
+        Return None if nothing should be requested.
+
+        Unless the options name an encryption, raises Refused if the source has a customer key (InvalidArgument), or if
+        the bucket's default is needed and unknown (AccessDenied).
+        """
         stored: dict[str, str] | None = metadata.get("encryption")
-        if stored is None:
+        if stored is None or (stored["mode"] == "SSE-C" and self._headers_from_options):
             return None
         if stored["mode"] == "SSE-C":
-            self._warn_once(
-                "warning: an object was encrypted with your own key (SSE-C), but its new version or copy is not"
+            raise Refused(
+                "InvalidArgument",
+                f"{str(source)!r} is encrypted with your own key (SSE-C), and its copy or new version would not be; "
+                "use `trilith cp` with --customer-key to keep that, or with --no-encrypt to drop it",
             )
-            return None
-        own, default = BucketEncryption("kms", stored.get("key", "")), self._bucket_default_encryption
+        own, default = BucketEncryption("kms", stored.get("key", "")), self._default_encryption(target)
         is_elsewhere = source.bucket != self._bucket
-        # The bucket's default encryption is unknown, and explicitly requesting the cluster's default encryption key
-        # could override a KMS key that the bucket specifies.
-        if default is None and own.protection_level == 1:
-            if is_elsewhere:
-                self._warn_once(
-                    f"warning: you may not read the encryption setting of {self._bucket}; "
-                    "if that bucket does not encrypt, the objects are stored unencrypted"
-                )
-            return None
+        if default is None and own.protection_level == 1:  # a request for SSE-S3 could override a KMS key of the bucket
+            if self._headers_from_options:
+                return None
+            raise Refused(
+                "AccessDenied",
+                f"you may not write {str(target)!r} with the default encryption of its bucket; "
+                "if the bucket needs another encryption, use `trilith cp` with --encrypt or --key",
+                detail={"status": "403"},
+            )
         if default is not None and default.protection_level >= own.protection_level:
             if own.protection_level == 1 or own.key_name == default.key_name:
                 return None
@@ -89,13 +93,42 @@ class EncryptionPreserver:
         )
         return stored
 
-    @cached_property
-    def _bucket_default_encryption(self) -> BucketEncryption | None:
-        """The bucket's default encryption, or None if the caller may not read that setting."""
+    @property
+    def _headers_from_options(self) -> dict[str, str]:
+        return {name: value for name, value in self._client.encryption.items() if "copy-source" not in name}
+
+    def _default_encryption(self, target: Name) -> BucketEncryption | None:
+        """Return the bucket's default encryption, or None if the caller may not write with that default."""
+        if not self._has_read_default:
+            with self._without_options():
+                self._default = self._read_setting() or self._default_of_empty_upload(target)
+            self._has_read_default = True
+        return self._default
+
+    def _read_setting(self) -> BucketEncryption | None:
         with suppress_refused("AccessDenied"):
             found = decode(self._client.call("GET", f"{bucket_path(self._bucket)}/encryption"), dict[str, Any])
             return BucketEncryption(found["mode"] and "kms", found["key"] or "")
         return None
+
+    def _default_of_empty_upload(self, target: Name) -> BucketEncryption | None:
+        """Create and abort an upload, whose response shows the default to a caller who may not read the setting."""
+        default = None
+        with suppress_refused("AccessDenied"):
+            response = self._client.call("POST", uploads_path(self._bucket), query={"key": target.key})
+            mode, key = (response.headers.get(name, "") for name in kms_or_sse_s3_headers(""))
+            default = BucketEncryption("kms" if mode else None, key)
+            abort_upload(self._client, target, decode(response, dict[str, Any])["upload_id"])
+        return default
+
+    @contextmanager
+    def _without_options(self) -> Iterator[None]:
+        """Keep the client from sending the headers of the encryption options, which belong to the write."""
+        options, self._client.encryption = self._client.encryption, {}
+        try:
+            yield
+        finally:
+            self._client.encryption = options
 
     def _warn_once(self, line: str) -> None:
         if line not in self._printed_warnings:

@@ -113,7 +113,7 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         kept = EncryptionPreserver(client, new.bucket)
         metadata = kept.fetch_object_metadata(old)
         first |= {
-            "encryption": kept.encryption_to_request(old, metadata),
+            "encryption": kept.encryption_to_request(new, old, metadata),
             "storage_class": metadata.get("storage_class"),
         }
         operations = [first | {"op": "copy", "source": source}, {"op": "delete", **source}]

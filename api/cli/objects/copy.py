@@ -243,7 +243,7 @@ def _copy_inside_store(
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
         for origin, goal in pairs:
             copied.append(
-                objects.copy(client, origin, goal, kept.encryption_headers(origin if keeps_encryption else None))
+                objects.copy(client, origin, goal, kept.encryption_headers(goal, origin if keeps_encryption else None))
             )
     if as_json:
         print_json({"copied": copied})

@@ -125,7 +125,7 @@ def upload(
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
 
         def put_file(file: Path, name: names.Name, *, replaces: bool = True) -> dict[str, Any]:
-            sent = headers | kept.encryption_headers(name if replaces and keeps_encryption else None)
+            sent = headers | kept.encryption_headers(name, name if replaces and keeps_encryption else None)
             return multipart.put_file(access, client, file, name, progress, sent, options, notices.append)
 
         warn(leading_slash_warning(names.parse_name(target).key))
@@ -133,7 +133,7 @@ def upload(
             name = names.parse_name_with_key(target)
             stored.append(
                 objects.upload_standard_input(
-                    client, name, progress, headers | kept.encryption_headers(name if keeps_encryption else None)
+                    client, name, progress, headers | kept.encryption_headers(name, name if keeps_encryption else None)
                 )
             )
         elif recursive:

@@ -230,7 +230,7 @@ def sync_to_bucket(
                             name,
                             progress,
                             equal,
-                            kept.encryption_headers(None if entry is None else name),
+                            kept.encryption_headers(name, None if entry is None else name),
                         )
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:

@@ -7,6 +7,7 @@ import pytest
 
 from api.client.encryption import kms_or_sse_s3_headers
 from tests.api.cli.jobs.running import with_steward
+from tests.api.served_cluster import served
 from tests.driver import Site, wait
 
 PAYROLL, S3 = {"mode": "SSE-KMS", "key": "payroll"}, {"mode": "SSE-S3"}
@@ -62,6 +63,40 @@ async def test_a_changed_file_keeps_the_key_of_its_object(monkeypatch, tmp_path)
             assert await encryption("photos/a") == PAYROLL
         await trilith("cp", __file__, "s3://photos/a", "--no-encrypt")
         assert await encryption("photos/a") is None
+
+
+async def test_a_writer_who_may_not_read_the_setting_of_the_bucket_weakens_nothing(monkeypatch):
+    async with keyed(monkeypatch) as (trilith, site, encryption), served(site.cluster, operator=True) as operator:
+        permissions = ("--bucket", "default", "--bucket", "photos/ann/", "--permissions", "read,write,delete")
+        added = await trilith("user", "add", "ann", *permissions, "--json", "--endpoint", operator.endpoint)
+        made = json.loads(added.stdout)
+        ann = {"AWS_ACCESS_KEY_ID": made["access_key"], "AWS_SECRET_ACCESS_KEY": made["secret_key"]}
+        await trilith("kms", "set", "payroll", "--for", "ann", "--endpoint", operator.endpoint)
+        await site.cluster.put("/objects/a", b"1", **kms_or_sse_s3_headers(None))
+        await trilith("cp", "default/a", "photos/ann/copied", **ann)
+        await trilith("put", __file__, "photos/ann/copied", **ann)
+        await trilith("mv", "default/a", "photos/ann/moved", **ann)
+        assert await encryption("photos/ann/copied") == await encryption("photos/ann/moved") == S3
+        await trilith("cp", "photos/ann/moved", "default/back", **ann)
+        await trilith("put", __file__, "default/new", "--encrypt", **ann)
+        assert await encryption("default/back") == await encryption("default/new") == PAYROLL
+        await trilith("cp", "photos/ann/moved", "photos/others", code=4, **ann)
+        for bucket in ("default", "photos"):
+            assert json.loads((await site.cluster.call("GET", f"/buckets/{bucket}/uploads")).body)["uploads"] == []
+
+
+async def test_a_customer_key_is_dropped_only_on_request(monkeypatch, tmp_path):
+    async with keyed(monkeypatch) as (trilith, _, encryption):
+        (key := tmp_path / "key").write_bytes(bytes(32))
+        await trilith("put", __file__, "photos/a", "--customer-key", str(key))
+        copy = ("cp", "photos/a", "photos/b", "--source-customer-key", str(key))
+        for words in (copy, ("put", __file__, "photos/a")):
+            assert "--no-encrypt" in (await trilith(*words, code=1)).stderr
+        await trilith("stat", "photos/b", code=3)
+        assert await encryption("photos/a") == {"mode": "SSE-C"}
+        for option, expected in (("--encrypt", S3), ("--no-encrypt", None)):
+            await trilith(*copy, option)
+            assert await encryption("photos/b") == expected
 
 
 async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypatch):
