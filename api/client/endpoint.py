@@ -12,8 +12,8 @@ The endpoint of source 5 may be another store, so the client first checks that i
 commands that use the operator port prefer source 7 to source 5.
 
 If the endpoint of source 5 belongs to the cluster in TRILITH_DIR or `./data`, the keys in the environment replace the
-root key. Whoever exported them expects to have that user's permissions, as with any S3 client. If a key is exported
-without an endpoint, the command warns that it uses the root key.
+root key. Whoever exported them expects to have that user's permissions, as with any S3 client. If another key is
+exported without an endpoint, the command is refused, because the root key or a profile may allow more than that key.
 """
 
 import os
@@ -243,10 +243,9 @@ def find_connection_settings(
             access = replace(
                 settings_with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate
             )
-        elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
-            print_once(
-                f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}"
-            )
+        elif not url:
+            option = f"--dir {shlex.quote(persistent_cluster_folder(str(folder)))}"
+            _refuse_other_exported_key(access.access_key, endpoint, f"the root key, add {option}")
     return replace(access, directory=folder, is_internal=False)
 
 
@@ -284,9 +283,9 @@ def profile_in_use() -> str:
 def _connection_settings_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
     profile = profiles.read(name)
     if not profiles.requested_profile_name():
-        if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
-            print_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
-        elif len(profiles.profile_names()) > 1 or known_clusters.remembered_clusters():
+        choice = f"the key of the profile, run `trilith --profile {name}`"
+        _refuse_other_exported_key(profile.access_key, profile.endpoints[0], choice)
+        if len(profiles.profile_names()) > 1 or known_clusters.remembered_clusters():
             print_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
     ca_file = str(profiles.ca_file(name)) if profile.has_authority else None
@@ -294,6 +293,15 @@ def _connection_settings_from_profile(name: str, *, operator: bool) -> Connectio
         first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token
     )
     return validate_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
+
+
+def _refuse_other_exported_key(access_key: str, endpoint: str, choice: str) -> None:
+    """Raise Refused (TwoKeys) if a command would use `access_key` although its caller has exported another one."""
+    if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access_key):
+        raise Refused(
+            "TwoKeys",
+            f"AWS_ACCESS_KEY_ID is set, but no endpoint. To use that key, add --endpoint {endpoint}; to use {choice}",
+        )
 
 
 def advice_for_unresponsive_cluster(folder: Path) -> str:

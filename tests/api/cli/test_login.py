@@ -38,6 +38,8 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
         assert profiles.read("127.0.0.1") == profiles.read("work") == expected
         assert profiles.profile_file("work").stat().st_mode & 0o777 == 0o600
         assert "default" in (await trilith("ls")).stdout
+        assert "--profile work" in (await trilith("ls", code=1, AWS_ACCESS_KEY_ID="ANN")).stderr
+        await trilith("--profile", "work", "ls", AWS_ACCESS_KEY_ID="ANN")
         assert "using the profile work" in (await trilith("user", "list")).stderr
         assert json.loads((await trilith("backup", "schedules", "--json")).stdout) == {"schedules": []}
         for words in (("settings", "list"), ("--profile", "work", "down"), ("check", "--delete-lost")):

@@ -3,7 +3,6 @@
 import ssl
 from pathlib import Path
 
-import click
 import pytest
 from click.testing import CliRunner
 
@@ -242,22 +241,14 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     assert access.find_connection_settings(None, None, operator=True).directory == Path("data")
 
 
-@pytest.mark.parametrize(
-    ("directory", "variables", "warnings"),
-    [
-        (None, {"AWS_ACCESS_KEY_ID": "ANN"}, 1),
-        (None, {}, 0),
-        ("data", {"AWS_ACCESS_KEY_ID": "ANN"}, 0),
-        (None, {"AWS_ACCESS_KEY_ID": "ANN", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}, 0),
-    ],
-)
-def test_a_command_warns_once_if_the_root_key_replaces_an_exported_one(
-    directory, variables, warnings, tmp_path: Path, monkeypatch, capsys
-) -> None:
+def test_the_root_key_replaces_an_exported_one_only_on_request(tmp_path: Path, monkeypatch) -> None:
     make_folder(tmp_path / "data")
-    for name, value in variables.items():
-        monkeypatch.setenv(name, value)
-    with click.Context(main):
-        for _ in range(2):
-            assert access.find_connection_settings(directory, None).access_key != "ANN"
-    assert capsys.readouterr().err.count("to use that key, add --endpoint http://127.0.0.1:9000") == warnings
+    root = access.find_connection_settings(None, None).access_key
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", root)
+    assert access.find_connection_settings(None, None).access_key == root
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "ANN")
+    with raises_code(Refused, "TwoKeys", match="add --endpoint http://127.0.0.1:9000; to use the root key, add --dir"):
+        access.find_connection_settings(None, None)
+    assert access.find_connection_settings("data", None).access_key == root
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")  # the key belongs to another store
+    assert access.find_connection_settings(None, None).access_key == root
