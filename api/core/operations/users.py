@@ -7,6 +7,7 @@ A user with permissions on buckets is an IAM user in the account that owns those
 user without such permissions is a separate account, and loses that account if it gets permissions later.
 """
 
+import json
 import re
 import secrets
 from dataclasses import dataclass, field, replace
@@ -15,12 +16,12 @@ from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.check import Check
 from api.core.access.external import is_external_iam_name, is_iam_name_of_external_user
-from api.core.access.identities import principal_with_policies
+from api.core.access.identities import principal_with_policies, stored_policy_document
 from api.core.access.keyring import Keyring
 from api.core.access.permissions import POLICY_NAME, BucketPermission, Grant, Permissions, build_permissions_policy
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
 from api.core.access.policies.lint import parse_new_policy
-from api.core.access.principal import Context
+from api.core.access.principal import Context, account_id
 from api.core.operations.commits import commit, read
 from api.core.operations.names import is_possible_bucket_name
 from cluster.errors import Refused
@@ -36,7 +37,14 @@ from metaraft.protocol.iam.commands import (
     RemoveUser,
     SetInlinePolicy,
 )
-from metaraft.protocol.iam.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
+from metaraft.protocol.iam.model import (
+    BUCKET_POLICY,
+    INLINE_CHARACTERS_MAX,
+    POLICY_CHARACTERS_MAX,
+    AccessKey,
+    Entity,
+    User,
+)
 from metaraft.protocol.iam.queries import GetEntity, GetIdentity
 from metaraft.protocol.queries.buckets import GetBucket, ListBuckets
 from metaraft.protocol.queries.users import ListUsers, UsersFound
@@ -184,8 +192,9 @@ class Users:
         """Turn a user with a separate account into an IAM user of `account`, without permissions.
 
         Raises Refused (InvalidArgument) if the user's own account has a bucket, because the user would lose that
-        bucket.
+        bucket, or if a Deny names that account.
         """
+        await self._refuse_if_account_is_denied(user, call)
         after: str | None = ""
         while after is not None:
             page = await read(self._meta, ListBuckets(after, owner=user.canonical_id), call)
@@ -198,6 +207,20 @@ class Users:
                 )
             after = page.next_after if page.more else None
         await commit(self._meta, JoinAccount(user.name, account, secrets.token_hex(32)), call)
+
+    async def _refuse_if_account_is_denied(self, user: User, call: Call) -> None:
+        after: str | None = ""
+        while after is not None:
+            page = await read(self._meta, ListBuckets(after, settings=(BUCKET_POLICY,)), call)
+            for bucket, settings in zip(page.buckets, page.settings, strict=True):
+                if _denies_account(settings.get(BUCKET_POLICY), user):
+                    raise Refused(
+                        "InvalidArgument",
+                        f"a Deny in the policy of the bucket {bucket.name!r} names the account of {user.name!r}, and "
+                        "would no longer apply once the user has left that account; take the account out of that "
+                        "policy, repeat this change, and deny the user by its new ARN",
+                    )
+            after = page.next_after if page.more else None
         self._keyring.clear_cache()
 
     async def add_key(self, name: str, new: NewAccessKeyParameters, call: Call) -> Credentials:
@@ -346,6 +369,16 @@ def _access_key_policy(new: NewAccessKeyParameters) -> str:
     if new.permissions is not None:
         return _policy_document(new.permissions, POLICY_CHARACTERS_MAX)
     return parse_new_policy(new.policy, "identity").text if new.policy else ""
+
+
+def _denies_account(stored_policy: bytes | None, user: User) -> bool:
+    """Return whether a Deny of a bucket policy has a user's own account in its `Principal` or in a condition."""
+    if stored_policy is None:
+        return False
+    found = json.loads(stored_policy_document(stored_policy.decode()))["Statement"]
+    denials = [one for one in (found if isinstance(found, list) else [found]) if one.get("Effect") == "Deny"]
+    text = json.dumps([(one.get("Principal"), one.get("Condition")) for one in denials])
+    return account_id(user.canonical_id) in text or json.dumps(user.canonical_id) in text
 
 
 def _policy_document(permissions: Permissions, characters_max: int) -> str:

@@ -8,6 +8,7 @@ import trio
 
 from api.cli.users.iam import IamClient
 from api.core.access.external import iam_name_for_external_identity, iam_path_for_external_identity
+from api.core.access.principal import account_id
 from cluster.config import FILE_NAME, dump
 from cluster.local.endpoints import Endpoints, write_endpoints
 from tests.api.cli.served import NO_KEYS, Trilith
@@ -55,6 +56,28 @@ async def test_a_user_gets_permissions_later_and_keeps_its_key(tmp_path):
         await ben("ls", "bens")
         assert (await trilith("key", "ls", "ann")).stdout.split()[:2] == ["ann", ann.environment["AWS_ACCESS_KEY_ID"]]
         await trilith("key", "list", "nobody", code=3)
+
+
+@pytest.mark.parametrize("form", ["arn", "canonical id", "condition"])
+async def test_a_user_does_not_leave_an_account_that_a_deny_names(tmp_path, form):
+    async with host(tmp_path) as (trilith, add_user):
+        ann, _ = await add_user("ann", "--canonical-id", "anns-id"), await add_user("ben")
+        named = {
+            "arn": {"Principal": {"AWS": f"arn:aws:iam::{account_id('anns-id')}:root"}},
+            "canonical id": {"Principal": {"CanonicalUser": "anns-id"}},
+            "condition": {
+                "Principal": "*",
+                "Condition": {"StringEquals": {"aws:PrincipalAccount": account_id("anns-id")}},
+            },
+        }[form]
+        deny = {"Effect": "Deny", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/k", **named}
+        (file := tmp_path / "deny.json").write_text(json.dumps({"Statement": deny}))
+        await trilith("policy", "set", "photos", str(file))
+        permissions = ("--bucket", "photos", "--permissions", "read")
+        for words in (("user", "set", "ann"), ("group", "add", "readers", "ann")):
+            assert "a Deny in the policy of the bucket" in (await trilith(*words, *permissions, code=1)).stderr
+        await ann("cat", "photos/k", code=4)
+        await trilith("user", "set", "ben", *permissions)
 
 
 async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
