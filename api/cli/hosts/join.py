@@ -141,5 +141,5 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
     # If only root can read these input files, copy them now, before root privileges are dropped.
     secret_file, settings = readable_input_path(secret_file), readable_input_path(settings)
     spec = start_as_owner(spec, serves=True)
-    warn_about_minio_variables()
+    warn_about_minio_variables(spec.folder)
     sys.exit(run_autojoin_host(spec, hosts, secret_file, settings))

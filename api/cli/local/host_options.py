@@ -15,8 +15,8 @@ from api.host.spec import APPLY_VARIABLE, HostSpec
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
-from cluster.local.takeover import cluster_folder
-from cluster.master_key import MINIO_VARIABLE
+from cluster.local.takeover import cluster_folder, has_cluster
+from cluster.master_key import MINIO_VARIABLE, VARIABLE, supplied_master_key
 from cluster.ports import is_loopback
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -187,7 +187,10 @@ def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True)
     return spec
 
 
-def warn_about_minio_variables() -> None:
+def warn_about_minio_variables(folder: Path) -> None:
+    """Name the variables of MinIO that have no effect on the host in a folder."""
+    if os.environ.get(MINIO_VARIABLE) and not (has_cluster(folder) or supplied_master_key()):
+        print_message(f"{MINIO_VARIABLE} is no master key for a new cluster of this command; set {VARIABLE} to it")
     names = (name for name, value in os.environ.items() if value and name.startswith("MINIO_"))
     if unused := sorted(name for name in names if not name.startswith(MINIO_VARIABLE)):
         print_message(

@@ -118,7 +118,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     """
     folder = cluster_directory(directory)
     spec = start_as_owner(build_host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)
-    warn_about_minio_variables()
+    warn_about_minio_variables(folder)
     refuse_minio_data([folder, *(() if (folder / FILE_NAME).exists() else spec.disks)])
     if spec.chunkds is not None:
         refuse_if_cluster_running(folder)

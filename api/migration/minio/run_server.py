@@ -81,7 +81,14 @@ from cluster.local.server_layout import (
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.standby import is_standby
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, has_cluster, refuse_minio_data
-from cluster.master_key import MINIO_VARIABLE, VARIABLE, MasterKey, supply_keys_from_files, supplying
+from cluster.master_key import (
+    MINIO_VARIABLE,
+    VARIABLE,
+    MasterKey,
+    supplied_master_key,
+    supply_keys_from_files,
+    supplying,
+)
 from cluster.planner.model import Choices, Plan
 from cluster.planner.plan import plan_first_start
 from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
@@ -275,15 +282,20 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
 
 
 def _supply_master_key(variables: MinioVariables) -> str:
-    """Make MinIO's master key the master key of this process, and return its name, or "" if there is none. Raises
-    Refused (BadConfig) if it is invalid."""
+    """Supply the master key to this process, and return the name of MinIO's key, or "" if there is none. Raises
+    Refused (BadConfig) if a key is invalid.
+
+    If Trilith's own variable has a key too, that is the master key, and MinIO's key only unwraps earlier files.
+    """
     text = variables.get_secret("KMS_SECRET_KEY") or read_docker_secret("kms_master_key")
     name, is_named, _ = text.partition(":")
     if text and not is_named:
         raise Refused("BadConfig", f"{MINIO_VARIABLE} must be a name, a colon and 32 bytes in Base64")
-    if text:
-        os.environ[VARIABLE] = MasterKey.parse(text, MINIO_VARIABLE).text
     supply_keys_from_files()
+    if text:
+        key = MasterKey.parse(text, MINIO_VARIABLE)
+        if supplied_master_key() is None:
+            os.environ[VARIABLE] = key.text
     return name
 
 

@@ -103,6 +103,15 @@ def test_the_master_key_is_changed_also_after_an_interruption(unchanged):
     assert not files_with([f"wrapped.{FIRST.id}", *PASSWORDS, *keys], "d")
 
 
+@pytest.mark.parametrize("is_wrapped_before", [False, True])
+def test_trilith_s_own_variable_comes_before_that_of_minio(is_wrapped_before):
+    if is_wrapped_before:
+        run(FIRST)
+    run(FIRST, TRILITH_MASTER_KEY=SECOND.text)
+    run(None, TRILITH_MASTER_KEY=SECOND.text)
+    run(FIRST, code=1)
+
+
 def test_unwrap_needs_the_key_and_lets_the_server_start_without_it():
     run(FIRST)
     keys = cluster_keys("d", FIRST)
@@ -163,7 +172,7 @@ def test_a_key_file_cannot_be_unwrapped_as_a_setting():
 
 
 def test_only_trilith_s_own_variable_wraps_a_new_cluster_of_up():
-    run(FIRST, "up plain")
+    assert "set TRILITH_MASTER_KEY" in run(FIRST, "up plain")
     assert read_credentials(Path("plain/credentials.json"))
     run(None, "up wrapped", TRILITH_MASTER_KEY=FIRST.text)
     with pytest.raises(Refused, match="wrapped by the master key"):
