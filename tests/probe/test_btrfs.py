@@ -1,6 +1,5 @@
 """A server in a btrfs subvolume whose quota is much smaller than the drive."""
 
-import os
 from contextlib import suppress
 
 import pytest
@@ -9,6 +8,7 @@ from cluster.limits import GIB, MIB
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -21,7 +21,7 @@ QUOTAS = {
 
 def is_stored(server, key, size=8 * MIB):
     with suppress(ConnectionError):  # a refusal may close the connection before the body is sent
-        return server.http.s3("PUT", f"/files/{key}", os.urandom(size)).status == 200
+        return server.http.s3("PUT", f"/files/{key}", random_bytes(size)).status == 200
     return False
 
 

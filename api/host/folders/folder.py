@@ -49,7 +49,7 @@ from cluster.volumes import (
     volume_of_folder,
 )
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
-lazy from metaraft.mirror.pair_records import MemberLineage, find_complete_mirrors, read_lineage
+from metaraft.mirror.pair_records import MemberLineage, find_complete_mirrors, read_lineage
 
 CANCELLED_FILE = "cancelled"
 """The file that marks a drive whose addition or replacement was cancelled. The server does not use such a drive."""

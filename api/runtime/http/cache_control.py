@@ -59,12 +59,7 @@ def shared_cache_lifetime(headers: Mapping[str, str], now_s: float) -> CacheLife
 
 
 def make_private(value: str) -> str:
-    """Return a Cache-Control value with `private` added and the directives for shared caches removed.
-
-    `no-store` needs no change.
-    """
-    if value == "no-store":
-        return value
+    """Return a Cache-Control value with `private` added and the directives for shared caches removed."""
     kept = (found[0] for found in _DIRECTIVE.finditer(value) if found[1].lower() not in _SHARED_CACHE_DIRECTIVES)
     return ", ".join(("private", *kept))
 

@@ -88,7 +88,7 @@ class Caller:
         raw = target.encode() if isinstance(target, str) else target
         path, _, query = raw.partition(b"?")
         sent = body.encode() if isinstance(body, str) else body
-        given = {"host": "s3.test:9000", **(headers or {})}
+        given = {"host": "s3.test:9000", "authorization": "verified by the caller", **(headers or {})}
         request = Request(
             method=method,
             path=path,
