@@ -57,7 +57,7 @@ def contents(folder):
 def check_help_and_refusals():
     """Each command has its help. A command that takes no endpoint says that it needs Linux."""
     Path("1").write_text("1")
-    arguments = {"settings set": ["copies=1"], "backup adopt": ["."], "edge run": ["."]}
+    arguments = {"settings set": ["copies=1"], "backup add": ["."], "backup adopt": ["."], "edge run": ["."]}
     arguments |= {"class add": ["GLACIER"], "class set": ["GLACIER", "--disks=1"], "class remove": ["GLACIER"]}
     for words, command in commands(root_command):
         assert "Usage:" in run(*words, "--help").stdout

@@ -54,6 +54,8 @@ def test_the_cluster_of_each_release_opens_with_all_content(number: int, folder:
             contents = read_contents(str(folder), level)
             for job in (job for call, found in contents.items() if call.endswith("/jobs") for job in found["jobs"]):
                 assert level >= 4 or job["counts"].pop("weaker") == 0  # added with level 4
+            for edge in contents.get("GET /edges", {}).get("edges", ()):
+                assert edge.pop("is_plain") is False  # added with version 0.6.0
             recorded = recorded_contents(number)
             if level == 3:  # level 4 starts the verification of replicas, which advances the end of each feed
                 feed = "/buckets/notifying/changes?since={}&wait=0"
