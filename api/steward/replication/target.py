@@ -30,6 +30,9 @@ from cluster.limits import KIB, MIB
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.targets import Target
 
+VERSIONING_CACHE_S = 1.0
+"""How long unconditional writes rely on an answer that the target has versioning."""
+
 PARALLEL_KEYS_MAX = 16
 """The maximum number of keys sent to one target concurrently (300 small objects a second at a round trip of 50 ms)."""
 
@@ -149,6 +152,7 @@ class RemoteTarget:
         # versions.
         self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
         self.is_trilith = self.needs_no_guard = False
+        self._versioning_read_at, self._reading_versioning = 0.0, trio.Lock()
         self.why_no_originals = why_version_ids_cannot_be_kept(None)
         self.part_slots = trio.Semaphore(PARALLEL_PARTS_MAX)
         self.unsupported_features: set[Hashable] = set()
@@ -198,9 +202,17 @@ class RemoteTarget:
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
         self.why_no_originals = why_version_ids_cannot_be_kept(response.get(KEEPS_ORIGINALS))
-        self.needs_no_guard = False
+        self.needs_no_guard, self._versioning_read_at = False, trio.current_time()
         with suppress(Unavailable):
             self.needs_no_guard = self.is_trilith and await self.is_versioning_enabled(default=False)
+
+    async def confirm_no_guard_needed(self) -> bool:
+        """Return `needs_no_guard`, after checking that the target's owner has not suspended the versioning."""
+        async with self._reading_versioning:
+            if self.needs_no_guard and (now := trio.current_time()) - self._versioning_read_at > VERSIONING_CACHE_S:
+                self.needs_no_guard = await self.is_versioning_enabled(default=False)
+                self._versioning_read_at = now
+        return self.needs_no_guard
 
     async def is_versioning_enabled(self, *, default: bool) -> bool:
         """Return whether the target's bucket has versioning enabled, or `default` if the access key may not read that

@@ -120,7 +120,7 @@ class Transfer:
         if (created := await self._maybe_write_without_head()) is not None:
             return created
         is_large = self._version.size > _HEAD_FIRST_ABOVE_BYTES
-        needs_head = not self._remote.needs_no_guard or is_large or self._replica.was_restored
+        needs_head = not await self._remote.confirm_no_guard_needed() or is_large or self._replica.was_restored
         current = await self._replica.head() if needs_head else None
         self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
         if needs_head and (settled := await self._final_state_if_no_write_needed(current)) is not None:

@@ -6,9 +6,10 @@ import pytest
 import trio
 
 from api.core.encryption.headers import KEY_ID
+from api.steward.replication import target
 from cluster.limits import KIB, MIB
 from tests.api.protocols.s3.local_dialect import md5
-from tests.api.steward.replication.sites import BOTH, LOCK, rule, two_sites
+from tests.api.steward.replication.sites import BOTH, ENABLED, LOCK, rule, two_sites
 from tests.api.users import operator
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -265,3 +266,18 @@ async def test_the_bandwidth_limit_holds_for_all_keys_together():
         await near.replicate()
         await near.caught_up()
         assert time.monotonic() - began > 400 / 1024  # a busy machine only adds to it
+
+
+async def test_a_target_keeps_its_only_copy_after_it_has_suspended_versioning(monkeypatch):
+    monkeypatch.setattr(target, "VERSIONING_CACHE_S", 0.0)
+    async with two_sites() as (near, far):
+        await near.replicate()
+        await near.put("first", b"ours")
+        await near.caught_up()
+        await far.ok("PUT", "/data?versioning", ENABLED.replace(b"Enabled", b"Suspended"))
+        await far.ok("PUT", "/data/key", b"theirs")
+        written = await far.clock()
+        await until(near.clock, lambda date: date > written)
+        await near.put("key", b"ours")
+        await until(near.link, lambda link: link["failed"] == 1)
+        assert await far.body("key") == b"theirs"
