@@ -326,6 +326,7 @@ class MirrorKeeper:
                     await mirror.catch_up(self._commit(), self._setup, seal=True)
                 except (TrilithError, OSError) as error:
                     self._record_drive_failure(mirror.drive, error)
+            await self._record_mirrored_index()
 
     # ---- decisions
 
@@ -422,6 +423,8 @@ class MirrorKeeper:
         ]
         if (partner := self.pair.partner) and partner.mirror:  # another mirror would replace the complete one
             return [one for one in found if one.name == partner.disk]
+        if partner and not self.pair.has_checked_old_member:
+            found = [one for one in found if one.name != partner.disk]
         farthest = max(map(self._failure_independence_rank, found), default=0)
         return [one for one in found if self._failure_independence_rank(one) == farthest]
 
@@ -697,6 +700,11 @@ class MirrorKeeper:
                     await pair.unmark_other_mirrors(drive, self._own_mirrors_on(drive))
             self.synchronous.update()
             self._on_change()
+            if not is_idle():
+                await self._record_mirrored_index()
+
+    async def _record_mirrored_index(self) -> None:
+        await self.pair.record_progress(min(self.synchronous.stored_index, self._commit()))
 
     async def _maybe_complete_pair(self, mirror: MirrorWriter) -> None:
         pair = self.pair
@@ -723,6 +731,9 @@ class MirrorKeeper:
                 pair.problem = f"{drive.name}: {drive.problem}"
             if drive.is_usable:
                 self._wake_drive_monitors()
+        elif self._awaits_mirror_after_failover(drive, partner):
+            await pair.check_old_member(drive)
+            self._update_mirror_placement()
         else:
             await pair.release(drive, self._own_mirrors_on(drive), is_forced=False)
             if pair.partner is None and not drive.is_full:
@@ -737,6 +748,14 @@ class MirrorKeeper:
         if folder in self._ahead or self.pair.is_with(self._current):
             return True
         return folder not in self._useless and drive.failures < CONTINUE_FAILURES_MAX and not drive.is_full
+
+    def _awaits_mirror_after_failover(self, drive: MirrorDrive, partner: Partner) -> bool:
+        """Return whether the old member's drive has returned, and can get the mirror that it still lacks."""
+        has_mirror = self._current is not None and self._current.drive is drive
+        if partner.mirror or has_mirror or self._pair_layout.mirror_disk != partner.disk:
+            return False
+        is_candidate = self._may_store_mirror(drive) and self._disk_state(drive) == "active"
+        return is_candidate and not drive.failures and not self._describe_drive_problem(drive, for_base=True)
 
     def _own_mirrors_on(self, drive: MirrorDrive) -> list[MirrorFolder]:
         """Return the member's published mirrors on a drive, except those that are newer than the member."""

@@ -10,7 +10,10 @@ drives, and a read needs either one. `metaraft.mirror.pair_records` has the file
 * It also accepts changes once the operator has replaced or removed the partner's drive, or once it has other members.
   A failover refuses a mirror whose log lists other members.
 * A member that a failover has built (`metaraft.repair.failover`) has the old member's drive as its partner. It deletes
-  the old member before it accepts a change, so a drive that returns never leads.
+  the old member before it accepts a change, so a drive that returns never leads. It first builds a mirror there, so
+  that this drive always has the metadata.
+* A mirror loses entries if its drive loses writes, or is restored from an image. So the member records how far its
+  mirror has come. If the old member proves that the new one lacks changes, it is kept, and nothing is served.
 """
 
 import shutil
@@ -32,10 +35,13 @@ from cluster.mirror_folders import MirrorFolder
 from cluster.work_folder import server_folders
 from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, error_message
 from metaraft.mirror.pair_records import (
+    NEWER_MEMBER,
     Partner,
     mark_complete,
+    newer_member_error,
     read_lineage,
     read_partner,
+    record_mirrored_index,
     unmark_complete,
     write_partner,
 )
@@ -90,6 +96,11 @@ class MirrorPair:
         """Whether this process has marked the partner's mirror as complete."""
         self.problem = ""
         """Why the member can neither use its partner nor do without it. Empty until it has tried both."""
+        self.outdated_by = ""
+        """Why the member is known to lack acknowledged changes, or the empty string."""
+        self.has_checked_old_member = False
+        """Whether the drive that has returned after a failover was found to have no changes of its own."""
+        self._recorded_index = 0
         self._has_no_rival = False  # whether the partner's drive was found to have no member of its own
         self._unmarked: set[MirrorFolder] = set()
 
@@ -133,6 +144,23 @@ class MirrorPair:
         _log.info("mirror_released")
         self._on_change()
 
+    async def check_old_member(self, drive: MirrorDrive) -> None:
+        """Check whether the drive that has returned after a failover may get a mirror. Sets `problem` in any case."""
+        try:
+            await self._find_replaced_members(drive)
+            self.has_checked_old_member, self.problem = True, f"{drive.name} is back, and is getting the metadata"
+        except (TrilithError, OSError) as error:
+            self.has_checked_old_member, self.problem = False, error_message(error)
+
+    async def record_progress(self, index: int) -> None:
+        """Record that the partner's mirror has synced all entries up to the committed entry `index`."""
+        if self.partner is not None and index > self._recorded_index:
+            with suppress(OSError):  # the next call tries again
+                await trio.to_thread.run_sync(
+                    record_mirrored_index, self._folder, self.partner, index, abandon_on_cancel=True
+                )
+                self._recorded_index = index
+
     async def unmark_other_mirrors(self, drive: MirrorDrive, mirrors: Collection[MirrorFolder]) -> None:
         """Remove the mark from the mirrors that commits do not wait for, as on an old drive that has returned."""
         for one in {*mirrors} - self._unmarked:
@@ -148,21 +176,43 @@ class MirrorPair:
                 await drive.run_in_thread(unmark_complete, one)
 
     async def _delete_replaced_member(self, drive: MirrorDrive) -> None:
-        await drive.run_in_thread(_delete_replaced_member, self._folder, drive.resolved, extra_s=REMOVAL_TIMEOUT_S)
+        replaced = await self._find_replaced_members(drive)
+        await drive.run_in_thread(_delete_members, replaced, extra_s=REMOVAL_TIMEOUT_S)
+
+    async def _find_replaced_members(self, drive: MirrorDrive) -> set[Path]:
+        try:
+            return await drive.run_in_thread(_find_replaced_members, self._folder, drive.resolved)
+        except Refused as error:
+            if error.code == NEWER_MEMBER:
+                self.outdated_by = error.message
+            raise
 
 
-def _delete_replaced_member(own: Path, disk: Path) -> None:
-    """Delete the member that a failover has replaced with the member in `own`, if it is in or beside a disk's folder.
+def _find_replaced_members(own: Path, disk: Path) -> set[Path]:
+    """Return the folders in and beside a disk's folder that may have the member that the member in `own` has replaced.
 
-    Raises Refused (OtherMember) if any other copy of the member is there, and OSError if the drive fails.
+    Raises Refused (NewerMember, OtherMember) if any other copy of the member is there, and OSError if the drive fails.
     """
-    for other in {disk / own.name, disk.parent / own.name} - {own}:
-        aside = other.with_name(f".{other.name}.replaced")
+    folders = {disk / own.name, disk.parent / own.name} - {own}
+    for other in filter(_has_files, folders):
+        theirs, ours = read_lineage(other), read_lineage(own)
+        if theirs.is_newer_than(ours):
+            raise newer_member_error(other.parent, own.parent)
+        if not theirs.is_replaced_by(ours):
+            raise Refused("OtherMember", f"{other} has another copy of the member")
+    return folders
+
+
+def _delete_members(folders: Collection[Path]) -> None:
+    for folder in folders:
+        aside = folder.with_name(f".{folder.name}.replaced")
         shutil.rmtree(aside, ignore_errors=True)
-        if other.is_dir() and any(other.iterdir()):
-            if not read_lineage(other).is_replaced_by(read_lineage(own)):
-                raise Refused("OtherMember", f"{other} has another copy of the member")
-            other.rename(aside)
-            _log.info("replaced_member_deleted", folder=str(other))
-        sync_directory(other.parent)  # also covers a rename by an attempt that failed
+        if _has_files(folder):
+            folder.rename(aside)
+            _log.info("replaced_member_deleted", folder=str(folder))
+        sync_directory(folder.parent)  # also covers a rename by an attempt that failed
         shutil.rmtree(aside, ignore_errors=True)
+
+
+def _has_files(folder: Path) -> bool:
+    return folder.is_dir() and any(folder.iterdir())

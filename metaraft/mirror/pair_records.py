@@ -2,6 +2,7 @@
 
     meta-N/partner          the member commits nothing that the named disk does not store too
     mirrors/NAME/complete   this mirror has each entry that its member has committed
+    meta-N/mirrored         the named mirror has synced the log up to this index
     meta-N/replaces         a failover has built this member from the named mirror, in place of that mirror's member
 
 All functions block. A missing or damaged file counts as absent.
@@ -14,11 +15,14 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.disk import sync_directory, write_file
-from cluster.errors import UNDECODABLE
+from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.mirror_folders import MirrorFolder, mirror_folders
+from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.storage.inodes import read_inode_id, read_volume_id
 
-_PARTNER, _COMPLETE, _REPLACES = "partner", "complete", "replaces"
+NEWER_MEMBER = "NewerMember"
+
+_PARTNER, _COMPLETE, _MIRRORED, _REPLACES = "partner", "complete", "mirrored", "replaces"
 
 
 class Partner(msgspec.Struct, frozen=True):
@@ -33,6 +37,11 @@ class _CompleteRecord(msgspec.Struct, frozen=True):
     member_disk: str
 
 
+class _FailoverRecord(msgspec.Struct, frozen=True):
+    mirror: str
+    index: int
+
+
 class CompleteMirror(NamedTuple):
     """A mirror that each commit has waited for. `member_disk` names the disk on the drive of its member."""
 
@@ -41,14 +50,35 @@ class CompleteMirror(NamedTuple):
 
 
 class MemberLineage(NamedTuple):
-    """The random ids of the mirror that a member waits for, and of the mirror from which a failover has built it."""
+    """The random ids of the mirror that a member waits for, and of the mirror from which a failover has built it.
+
+    The first mirror has reached at least `mirrored_index`, and the second one has ended at `built_index`.
+    """
 
     waits_for: str = ""
     built_from: str = ""
+    mirrored_index: int = 0
+    built_index: int = 0
 
     def is_replaced_by(self, other: MemberLineage) -> bool:
         """Return whether `other` has all that this member has committed, and may have committed more."""
+        return self._is_source_of(other) and self.mirrored_index <= other.built_index
+
+    def is_newer_than(self, other: MemberLineage) -> bool:
+        """Return whether `other` was built from this member's mirror after that had lost some of its entries."""
+        return self._is_source_of(other) and self.mirrored_index > other.built_index
+
+    def _is_source_of(self, other: MemberLineage) -> bool:
         return bool(self.waits_for) and self.waits_for == other.built_from
+
+
+def newer_member_error(newer: Path, outdated: Path) -> Refused:
+    """Return the error for two folders of a server whose members are as in `MemberLineage.is_newer_than`."""
+    return Refused(
+        NEWER_MEMBER,
+        f"{newer} has changes that {outdated} lacks, because that drive has lost writes or was rolled back. "
+        f"Stop the server, move the content of {outdated} away, and start the server again",
+    )
 
 
 def read_partner(member: Path) -> Partner | None:
@@ -67,13 +97,27 @@ def write_partner(member: Path, partner: Partner | None) -> None:
 
 def read_lineage(member: Path) -> MemberLineage:
     """Read the lineage of the member in a folder. Raises OSError if the drive fails."""
-    partner = read_partner(member)
-    return MemberLineage(partner.mirror if partner else "", _read(member / _REPLACES, str) or "")
+    waits_for = partner.mirror if (partner := read_partner(member)) else ""
+    failover, mirrored = _read(member / _REPLACES, _FailoverRecord) or _FailoverRecord("", 0), 0
+    with suppress(FileNotFoundError, NotADirectoryError, Corrupt):
+        mirrored = int.from_bytes(verify_and_strip_checksum(waits_for.encode(), (member / _MIRRORED).read_bytes()))
+    return MemberLineage(waits_for, failover.mirror, mirrored, failover.index)
 
 
-def record_failover(member: Path, source: CompleteMirror) -> None:
-    """Durably record in a new member's folder that it was built from a mirror. Raises OSError if the drive fails."""
-    write_file(member / _REPLACES, msgspec.json.encode(source.folder.random), 0o600)
+def record_mirrored_index(member: Path, partner: Partner, index: int) -> None:
+    """Record that the partner's mirror has synced the log up to `index`. Raises OSError if the drive fails.
+
+    The file is not synced, because an older index is true as well.
+    """
+    (file := member / _MIRRORED).touch(0o600)
+    with file.open("r+b", buffering=0) as opened:
+        opened.write(append_checksum(partner.mirror.encode(), index.to_bytes(8)))
+
+
+def record_failover(member: Path, source: CompleteMirror, index: int) -> None:
+    """Durably record in a new member's folder that it was built from a mirror that ends at `index`. Raises OSError if
+    the drive fails."""
+    write_file(member / _REPLACES, msgspec.json.encode(_FailoverRecord(source.folder.random, index)), 0o600)
     write_partner(member, Partner(source.member_disk))
 
 

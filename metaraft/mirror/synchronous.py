@@ -69,6 +69,11 @@ class SynchronousMirror:
         """How long commits have been waiting for the running write, or 0."""
         return 0.0 if self._is_late else max(0.0, trio.current_time() - self._began_at)
 
+    @property
+    def stored_index(self) -> int:
+        """The last index that the awaited mirror has stored, or 0."""
+        return self._stored_index
+
     def attach(self, loop: CommitLoop) -> None:
         """Limit the commit index of `loop`. Call this before its first step."""
         self._loop = loop

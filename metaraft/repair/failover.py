@@ -87,5 +87,5 @@ def _build_member(config: Config, node: MemberConfig, source: CompleteMirror, dr
     sync_directory(draft / "store")
     repaired = Mended(time.time_ns() // 1_000_000, _CAUSE, whole.sources, is_failover=True)
     write_stamp(draft, Stamp(read_inode_id(database_file_path(draft)), mended=repaired))
-    record_failover(draft, source)
+    record_failover(draft, source, end.entry)
     return repaired

@@ -2,6 +2,7 @@
 
 * Nothing is served while most voters know a mirror that is newer than the metadata. If all members are on one host, the
   leader's own knowledge suffices. A single member that was rolled back gets its entries from the others instead.
+* Nothing is served once the member has found a newer member on the other of two drives.
 * After its start, a member makes clients retry until it has read its data drives, for at most `FIRST_READ_S_MAX`.
 * Changes are refused while a paired member lacks its mirror (`metaraft.mirror.pair`). Reads continue.
 """
@@ -39,12 +40,14 @@ class MirrorGuard:
         self._is_outdated = self._reports.is_majority_outdated or (
             keeper.has_all_members and bool(keeper.newer_mirrors)
         )
-        self._loop.allow_direct_reads(not (self._is_waiting or self._is_outdated))
+        self._loop.allow_direct_reads(not (self._is_waiting or self._is_outdated or keeper.pair.outdated_by))
         if self._lacks_partner and keeper.pair.problem:
             self._loop.fail_uncommitted_commands()
 
     def check_read(self) -> Unavailable | None:
         """Return the error for a read, or None if the leader may serve it."""
+        if reason := self._keeper.pair.outdated_by:
+            return Unavailable("NewerMirror", f"nothing is served, because {reason}")
         if self._is_outdated:
             message = (
                 "the metadata is older than a mirror of it, so nothing is served; `trilith status` says what to do"

@@ -14,6 +14,7 @@ from threading import Event
 import pytest
 
 from cluster.limits import MIB
+from metaraft.mirror.reader import find_mirrors
 from tests.driver import trilith
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
@@ -85,6 +86,7 @@ def test_writes_resume_when_the_drive_returns_to_a_running_server(folder, missin
         assert_serves_only_reads(server)
         plug(folders[missing])
         server.put(LATER)
+        assert find_mirrors(next(folders[0].glob("chunk-*"))) or missing, "a write was accepted with one copy"
         assert_is_whole(server, folders, OBJECTS | LATER)
     assert (folders[1 - missing] / "meta-1").exists()
 
@@ -117,6 +119,30 @@ def test_a_replaced_drive_that_returns_never_leads(folder, lost):
     with Server(*folders) as server:
         server.wait_whole(OBJECTS | LATER)
         server.put(contents(2))
+        assert_is_whole(server, folders, OBJECTS | LATER)
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_failover_from_a_mirror_that_has_lost_writes_spares_the_old_member(folder, is_running):
+    folders = filled(folder)
+    [base] = folders[1].glob("chunk-*/mirrors/*/base")
+    earlier = base.read_bytes()
+    with Server(*folders) as server:
+        server.put(LATER)
+    base.write_bytes(earlier)
+    unplug(folders[0])
+    with Server(*folders) as server:
+        server.wait_whole(OBJECTS)
+        if is_running:
+            plug(folders[0])
+            block_until(lambda: b"has lost writes" in server.http.s3("GET", "/files/later").body)
+    if not is_running:
+        plug(folders[0])
+    assert f"move the content of {folders[1]} away" in refusal(*folders)
+    unplug(folders[1])
+    folders[1].mkdir()
+    with Server(*folders) as server:
         assert_is_whole(server, folders, OBJECTS | LATER)
 
 

@@ -7,10 +7,12 @@
 """
 
 from collections.abc import Collection, Mapping
+from itertools import permutations
 
 from api.host.folders.folder import HostFolder
 from api.host.folders.node_locations import FolderContents
 from cluster.config import Config
+from metaraft.mirror.pair_records import newer_member_error
 
 
 def contents_after_failover(
@@ -38,6 +40,13 @@ def contents_after_failover(
         return others | {name: name} if one in chosen else others
 
     return {one: contents._replace(nodes=nodes(one)) for one, contents in found.items()}
+
+
+def require_no_outdated_member(folders: Collection[HostFolder]) -> None:
+    """Raise Refused (NewerMember) if a failover has used a mirror that lacked changes of the old member."""
+    for one, other in permutations(folders, 2):
+        if one.scan.lineage.is_newer_than(other.scan.lineage):
+            raise newer_member_error(one.path, other.path)
 
 
 def has_replaced_member(folder: HostFolder, folders: Collection[HostFolder]) -> bool:

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from api.client.known_clusters import remember_cluster
 from api.host.folders import forks
-from api.host.folders.failover import contents_after_failover
+from api.host.folders.failover import contents_after_failover, require_no_outdated_member
 from api.host.folders.folder import CANCELLED_FILE, HostFolder
 from api.host.folders.mount_records import describe_missing_mount, record_mount
 from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
@@ -214,6 +214,7 @@ class FolderSet(ExitStack):
         self._initial_scan()
         if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
             self._create_cluster(create)
+        require_no_outdated_member(self.folders)
         self._choose_current_host_files()
         for one in self._cluster_folders():
             self._accept_file_changes(one, is_start=True)

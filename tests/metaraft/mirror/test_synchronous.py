@@ -178,7 +178,7 @@ async def test_no_change_is_accepted_while_the_partner_has_a_member(layouts, is_
         other.mkdir()
         write_partner(other, Partner("chunk-0", "old"))
         if is_replaced:
-            (own / "replaces").write_text('"old"')
+            (own / "replaces").write_text('{"mirror": "old", "index": 5}')
         await host.members.start(1)
         if is_replaced:
             await host.change()
