@@ -163,6 +163,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
         run(second, f"trilith target set first --url s3+{first.access().endpoint}/photos")  # it has another free port
         for line in commands("Switch back to the first site"):
             run(second, line)
+        run(first, "trilith replication verify photos --repair")  # sends the version that has lost to `during`
         run(first, wait)
         for cluster in (first, second):
             assert (call(cluster, "GET", "k"), call(cluster, "GET", "other")) == (b"during", b"unsent")
