@@ -189,6 +189,7 @@ def test_the_links_of_a_release_work_and_its_divided_lifecycle_scan_is_finished(
         operator("PUT", "/targets/hook", {"url": url})
         for target, bucket in (("second", "replica"), ("third", "originals-replica")):
             operator("PUT", f"/targets/{target}", {"url": f"s3+{root.endpoint}/{bucket}", **login})
+        cluster.run_command("resume", "--yes", "--dir", str(folder))  # an unpacked cluster is a copy
         cluster.run_command("process", "start", "steward-1", "--dir", str(folder))
         block_until(lambda: not rest("GET", "/buckets/expiring/objects")["objects"])
 
