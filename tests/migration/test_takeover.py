@@ -111,7 +111,7 @@ def test_drives_may_fail_before_and_after_and_nothing_is_copied_again(filled):
     for one in (first, second):
         shutil.rmtree(one / ".trilith")
     words = re.search(r"`\S+ (recover .*)`", volume.trilith().refusal())[1].split()
-    assert "the server is recovered" in trilith(*words, "--yes")
+    assert "the server is recovered" in trilith(*words, "--yes", env=ENCODING)
     with volume.trilith() as new:
         block_until(lambda: "Trilith " in new.said or new.process.poll() is not None)
         assert [new.store.send("GET", f"/plain/{key}").status for key in ("a0", "parts")] == [404, 200], new.said
@@ -131,7 +131,13 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
         trilith("backup", "add", folder.parent / "backup", "--dir", folder, env=BACKUP_PASSWORD_ENV)
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
     trilith(
-        "backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}", env=VARIABLES
+        "backup",
+        "restore",
+        folder.parent / "backup",
+        "--server",
+        folder,
+        f"--cluster-key-file={key}",
+        env=VARIABLES | ENCODING,
     )
     with volume.trilith() as new:
         assert new.ready().send("GET", "/plain/a0").status == 404
@@ -175,7 +181,7 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled, tmp_path):
     shutil.rmtree(inner / "chunk-1/mirrors")
     for name in ("cluster.toml", "cluster.copy"):
         (inner / name).unlink()
-    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan", code=None)
+    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan", code=None, env=ENCODING)
 
 
 def test_a_stored_target_gets_the_events_of_new_objects_and_none_of_the_copies(tmp_path, request):

@@ -1,5 +1,6 @@
 """`trilith server` with and without the system calls of recent kernels, and with and without IPv6."""
 
+import ctypes
 import errno
 import json
 import os
@@ -64,6 +65,11 @@ def client(url):
     return Http(ConnectionSettings(url, "shop", "long-secret"))
 
 
+def imitate_linux_3_10(error):
+    ctypes.CDLL(None).personality(0x20000)  # UNAME26; OpenSSL reads /dev/urandom only if the release is old too
+    make_syscalls_fail(AFTER_3_10, error)
+
+
 @pytest.mark.real_starts
 @pytest.mark.sample("ENOSYS-1", "EPERM-4", rest="soak")
 @pytest.mark.parametrize("drives", [1, 4])
@@ -71,7 +77,7 @@ def client(url):
 def test_a_server_needs_nothing_newer_than_linux_3_10(folder, tmp_path, monkeypatch, error, drives):
     (tmp_path / "sitecustomize.py").write_text(OLD_SYSTEM)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    old = {"preexec_fn": partial(make_syscalls_fail, AFTER_3_10, getattr(errno, error))}
+    old = {"preexec_fn": partial(imitate_linux_3_10, getattr(errno, error))}
     tries = subprocess.run([sys.executable, "-c", "import os; os.pidfd_open(1)"], check=False, **old)
     assert tries.returncode, "the filter is not in force"
     folders = [folder / str(number) for number in range(drives)]
