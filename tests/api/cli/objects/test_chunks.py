@@ -65,7 +65,7 @@ async def test_each_version_shows_how_it_is_stored(tmp_path, monkeypatch):
         empty, inline = await put(b""), await put(b"small")
         encrypted = await put(random_bytes(5000), "--customer-key", str(key))
         await cluster.done("PUT", "/buckets/default/compression", {"compress": True})
-        compressed = await put(b"text" * 100_000)
+        compressed = await put(b"text" * 100_000, "--no-encrypt")
         await cluster.done("PUT", "/buckets/default/compression", {"compress": False})
         await cluster.done("PUT", "/buckets/default/copies", {"coded": "2+1"})
         coded = await put(bytes(10 * MIB))
