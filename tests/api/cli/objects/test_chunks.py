@@ -64,8 +64,9 @@ async def test_each_version_shows_how_it_is_stored(tmp_path, monkeypatch):
         await trilith("bucket", "set", "default", "--versioning")
         empty, inline = await put(b""), await put(b"small")
         encrypted = await put(random_bytes(5000), "--customer-key", str(key))
+        await trilith("rm", "default/a")  # a put does not replace an SSE-C object by a plain one
         await cluster.done("PUT", "/buckets/default/compression", {"compress": True})
-        compressed = await put(b"text" * 100_000, "--no-encrypt")
+        compressed = await put(b"text" * 100_000)
         await cluster.done("PUT", "/buckets/default/compression", {"compress": False})
         await cluster.done("PUT", "/buckets/default/copies", {"coded": "2+1"})
         coded = await put(bytes(10 * MIB))
