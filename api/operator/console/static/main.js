@@ -26,11 +26,13 @@ import { Backups } from "./pages/cluster/backups.js";
 import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
 import { callApi, hasPermission, onSessionExpired } from "./parts/api.js";
+import { Dialogs } from "./parts/dialog.js";
 import { LoadError, useLoaded } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
 import { Notices, notifyError } from "./parts/notices.js";
 import { useAllowedIamPages } from "./parts/allowed_pages.js";
 import { routeUrl, useRoute } from "./parts/route.js";
+import { mayDrop } from "./parts/unsaved.js";
 import { Uploads } from "./uploads/panel.js";
 
 const STATUS_POLL_MS = 10000;
@@ -112,11 +114,12 @@ function Frame({ session, onSignOut }) {
       </nav>
       <div class="account">
         <span title=${session.role ? `${session.name}, with the role ${session.role}` : (session.dn ?? session.issuer ?? `Access key ${session.access_key}`)}>${session.name}</span>
-        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
+        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => mayDrop() && onSignOut()}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
         <${View} key=${current === "buckets" ? current : pageKey} session=${session} route=${route} status=${status} check=${check} />
       </div>
+      <${Dialogs} route=${route} />
       <${Uploads} />
       <${Notices} />
     </div>

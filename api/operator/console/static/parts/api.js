@@ -36,6 +36,9 @@ export async function callApi(method, path, body, { headers, signal } = {}) {
   return parseResponse(response.status, text);
 }
 
+// Returns a function that gets `path`, for `useCurrent` and for the `load` of a form.
+export const getter = (path) => (signal) => callApi("GET", path, undefined, { signal });
+
 // Returns the JSON of a response body, or throws ApiError for an error status.
 export function parseResponse(status, text) {
   let value = null;

@@ -34,9 +34,27 @@ export function useLoaded(load, keys, every_ms) {
   return { data, error, reload: useCallback(() => setRound((number) => number + 1), []) };
 }
 
-// Renders `children(data)` once the data has loaded. Until then, it renders a loading indicator or the error.
+const reloaders = new Set();
+
+// Reloads everything that `useCurrent` has loaded. Each form and each action calls this when it ends.
+export const reloadCurrent = () => reloaders.forEach((reload) => reload());
+
+// Like `useLoaded`, for data that a form or an action may change.
+export function useCurrent(load, keys = [], every_ms = undefined) {
+  const loaded = useLoaded(load, keys, every_ms);
+  useEffect(() => {
+    reloaders.add(loaded.reload);
+    return () => reloaders.delete(loaded.reload);
+  }, []);
+  return loaded;
+}
+
+// Renders `children(data)` once the data has loaded, below a warning if the latest reload has failed. Until then, it
+// renders a loading indicator or the error.
 export function WhenLoaded({ loaded, children }) {
-  if (loaded.data !== undefined) return children(loaded.data);
+  if (loaded.data !== undefined) {
+    return html`${loaded.error && html`<${Problem} kind="warn" text=${`This may be out of date. ${loaded.error.message}`} />`}${children(loaded.data)}`;
+  }
   if (!loaded.error) return html`<p class="empty" aria-busy="true">Loading…</p>`;
   return html`<${LoadError} error=${loaded.error} retry=${loaded.reload} />`;
 }

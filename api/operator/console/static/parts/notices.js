@@ -15,10 +15,11 @@ const setNotices = (next) => {
 };
 const remove = (id) => setNotices(notices.filter((notice) => notice.id !== id));
 
-// Shows a toast message. Success messages disappear automatically, and errors stay until the user closes them.
-export function notify(text, kind = "good") {
+// Shows a toast message. Success messages disappear automatically, and errors stay until the user closes them. With
+// `retry`, the message has a button that calls it.
+export function notify(text, kind = "good", retry = undefined) {
   const id = (lastId += 1);
-  setNotices([...notices.slice(-3), { id, text, kind }]);
+  setNotices([...notices.slice(-3), { id, text, kind, retry }]);
   if (kind === "good") setTimeout(remove, SHOWN_MS, id);
 }
 
@@ -37,10 +38,11 @@ export function Notices() {
   }, []);
   return html`
     <div class="notices" role="status" aria-live="polite">
-      ${shown.filter(({ id }) => id > earlier).map(({ id, text, kind }) => html`
+      ${shown.filter(({ id }) => id > earlier).map(({ id, text, kind, retry }) => html`
         <div key=${id} class="notice ${kind}">
           <${Icon} name=${kind === "bad" ? "alert" : "check"} />
           <span>${text}</span>
+          ${retry && html`<button class="secondary" onClick=${() => { remove(id); retry(); }}>Try again</button>`}
           <button class="quiet" aria-label="Close message" onClick=${() => remove(id)}><${Icon} name="close" /></button>
         </div>
       `)}

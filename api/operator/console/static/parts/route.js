@@ -1,6 +1,7 @@
 // Client-side routing. The route is in the URL fragment, for example `#/buckets/photos/2026/?show=cat.jpg`.
 
-import { useEffect, useState } from "../vendor/preact.js";
+import { useLayoutEffect, useState } from "../vendor/preact.js";
+import { mayDrop } from "./unsaved.js";
 
 const encode = (text) => encodeURIComponent(text).replaceAll("%2F", "/");
 
@@ -30,12 +31,52 @@ function parseRoute(hash) {
   }
 }
 
+// ---- the browser's history
+
+// Each entry of the history stores its position, so that a step can be undone after the browser has taken it.
+let position = history.state?.position ?? 0;
+let shownHash = location.hash;
+let afterUndo; // runs when the browser is back at `position`
+const routeWatchers = new Set();
+const backHandlers = [];
+
+// Makes Back call `handler` instead of leaving the page. Returns the function that ends this.
+export function interceptBack(handler) {
+  if (position === 0) { // Back from the first entry would leave the console
+    position += 1;
+    history.pushState({ position }, "");
+  }
+  backHandlers.push(handler);
+  return () => backHandlers.splice(backHandlers.indexOf(handler), 1);
+}
+
+history.replaceState({ position }, "");
+addEventListener("popstate", () => {
+  // An entry without a position is new. A link to the current address replaces the current entry instead of adding one.
+  if (!history.state) history.replaceState({ position: position + (location.hash === shownHash ? 0 : 1) }, "");
+  const steps = history.state.position - position;
+  const handler = steps === -1 ? backHandlers.at(-1) : undefined;
+  if (steps === 0) {
+    const waiting = afterUndo;
+    afterUndo = undefined;
+    waiting?.();
+  } else if (handler || !mayDrop()) {
+    afterUndo = handler;
+    history.go(-steps);
+  } else {
+    position += steps;
+    shownHash = location.hash;
+    routeWatchers.forEach((watcher) => watcher(parseRoute(location.hash)));
+  }
+});
+
 export function useRoute() {
   const [route, setRoute] = useState(() => parseRoute(location.hash));
-  useEffect(() => {
-    const changed = () => setRoute(parseRoute(location.hash));
-    addEventListener("hashchange", changed);
-    return () => removeEventListener("hashchange", changed);
+  useLayoutEffect(() => {
+    shownHash = location.hash; // signing in through an identity provider has replaced the entry
+    history.replaceState({ position }, "");
+    routeWatchers.add(setRoute);
+    return () => routeWatchers.delete(setRoute);
   }, []);
   return route;
 }

@@ -68,7 +68,7 @@ export function VirtualTable({ label, columns, count, total = count, row, keyOf,
   };
 
   const indices = Array.from({ length: Math.max(0, end - start) }, (_, offset) => start + offset);
-  const spacerRow = (rows) => rows > 0 && html`<tr aria-hidden="true"><td colspan=${columns.length} class="space" style=${{ height: rows * height }} /></tr>`;
+  const spacerRow = (rows) => rows > 0 && html`<tr aria-hidden="true"><td colspan=${columns.length} class="space" style=${{ height: `${rows * height}px` }} /></tr>`;
   return html`
     <div class="rows" ref=${scroller} tabindex="0" role="region" aria-label=${label}
       onScroll=${measure} onKeyDown=${handleKeyDown} onfocusin=${handleFocus}>

@@ -31,7 +31,7 @@ export function Chunks({ bucket, objectKey, version, onClose }) {
   // The round is part of the first key, so that no earlier state is shown while the disks verify again.
   const page = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [`${round} ${path}`]);
   return html`
-    <${Dialog} side title="Chunks" onClose=${onClose}>
+    <${Dialog} side routed=${false} title="Chunks" onClose=${onClose}>
       <div class="actions">
         <button class="secondary" onClick=${() => setRound(round + 1)}>Verify again</button>
         ${(cursors.length > 1 || page.data?.cursor) && html`
