@@ -39,7 +39,8 @@ function useDraft(element) {
   });
   const touch = (isTouched) => {
     draft.isTouched = isTouched;
-    setEdits((number) => number + 1);
+    // Rendering at once, between the events `input` and `change`, would undo a click on a checkbox that follows a state.
+    setTimeout(setEdits, 0, (number) => number + 1);
   };
   return { isChanged, hasChanges, touch };
 }
@@ -96,8 +97,10 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
   const places = useRef(new Set()).current; // the names of the fields that can show a refusal
   const isSaving = useRef(false);
   const loadValue = async (signal) => (await load?.(signal)) ?? null;
-  const differs = (value) => JSON.stringify(edited(value)) !== JSON.stringify(edited(shown.value));
+  const base = useRef(); // the stored value that the draft is going to replace
+  const differs = (value, other = base.current) => JSON.stringify(edited(value)) !== JSON.stringify(edited(other));
   function show(value) {
+    base.current = value;
     touch(false);
     setFailure(undefined);
     setShown(({ round }) => ({ value, round: round + 1 }));
@@ -105,7 +108,7 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
 
   const loaded = useCurrent(loadValue);
   useLayoutEffect(() => {
-    if (load && loaded.data !== undefined && (shown.value === undefined || (differs(loaded.data) && !hasChanges() && !isBusy))) show(loaded.data);
+    if (load && loaded.data !== undefined && (shown.value === undefined || (differs(loaded.data, shown.value) && !hasChanges() && !isBusy))) show(loaded.data);
   }, [loaded.data]);
   useLayoutEffect(() => {
     if (closes && shown.round > 0) element.current.querySelector("input, select, textarea")?.focus();
@@ -131,6 +134,8 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
       onDone?.(result);
     } catch (error) {
       const isConflict = Boolean(load) && error.status === 412;
+      // A refused save may have done its first steps. They are no conflict for the next attempt.
+      if (load && !isConflict && error.status >= 400 && !isTransient(error)) base.current = await loadValue().catch(() => base.current);
       if (error.name !== "AbortError") setFailure({ error, isConflict, field: isConflict ? undefined : findField(error) });
     } finally {
       isSaving.current = false;
@@ -145,7 +150,7 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
   }
   function typed() {
     touch(true);
-    if (!failure?.isConflict) setFailure(undefined);
+    if (failure && !failure.isConflict) setTimeout(setFailure, 0, (latest) => (latest === failure ? undefined : latest));
   }
   const submit = html`
     <button type="submit" class=${danger ? "danger" : ""} disabled=${!isReady} ...${busyAttributes(isBusy)}>${failure && isTransient(failure.error) ? "Try again" : action}</button>
@@ -167,14 +172,15 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
   `;
 }
 
-// Shows the refusal that belongs to the field `name` of the surrounding form.
-export function FieldProblem({ name }) {
+// Shows the refusal that belongs to the field `name` of the surrounding form, or else the message `otherwise`.
+export function FieldProblem({ name, otherwise }) {
   const { failure, places } = useContext(FormState);
   useLayoutEffect(() => {
     places?.add(name);
     return () => places?.delete(name);
   }, [name]);
-  return failure?.field === name && html`<div data-failure><${Problem} text=${failure.error.message} /></div>`;
+  if (failure?.field !== name) return otherwise && html`<${Problem} text=${otherwise} />`;
+  return html`<div data-failure><${Problem} text=${failure.error.message} /></div>`;
 }
 
 // Shows what the server would do with the draft of the surrounding form. `load(formData, signal)` requests the plan, at
