@@ -2,9 +2,10 @@
 
 import errno
 import heapq
+import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
@@ -28,10 +29,13 @@ BYTES_MAX = 2 * MIB
 
 _BLOCK_BYTES = 256 * KIB
 _TIME = re.compile(rb'"time": ?"([-0-9T:.Z]+)"')
+_FIELD = re.compile(r"(\w+)=(.*)", re.DOTALL)
+_BEFORE_FIELD = re.compile(r"\s+(?=\w+=)")
 
 
 class LogFilter(msgspec.Struct, frozen=True):
-    """The criteria of a log search: the last `limit` lines of at least this `level` that contain `text`.
+    """The criteria of a log search: the last `limit` lines of at least this `level` that contain `text`,
+    which may name fields, as in `method=PUT status=403`.
 
     `since` is a timestamp in the log's format. Request lines are included only with `requests` or a `text`. `after`
     takes the `ends` of an earlier result, to continue from there. With `audit`, the audit log is searched, in which a
@@ -135,14 +139,14 @@ def _search_log(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLi
 
 
 def _search_byte_range(file: Path, start: int, end: int, wanted: LogFilter) -> Iterator[LogLine]:
-    text, levels = wanted.text.encode(), (*LEVELS[LEVELS.index(wanted.level) :], "critical")
-    skips_requests = not (wanted.requests or text)
+    has_text, levels = _text_matcher(wanted.text), (*LEVELS[LEVELS.index(wanted.level) :], "critical")
+    skips_requests = not (wanted.requests or wanted.text)
     time = f"{datetime.fromtimestamp(file.stat().st_mtime, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
     for block in _read_blocks_backwards(file, start, end):
         at = len(block)
-        for raw in reversed(block.splitlines(keepends=True)) if text in block else ():
+        for raw in reversed(block.splitlines(keepends=True)) if has_text(block) else ():
             at -= len(raw)
-            if (skips_requests and b'"event":"request"' in raw) or text not in raw or raw.isspace():
+            if (skips_requests and b'"event":"request"' in raw) or not has_text(raw) or raw.isspace():
                 continue
             dated = _TIME.search(block, at)  # a line without a timestamp gets the timestamp of the next line
             line = _parse_log_line(raw, file.name.partition(".")[0], dated[1].decode() if dated else time)
@@ -150,6 +154,26 @@ def _search_byte_range(file: Path, start: int, end: int, wanted: LogFilter) -> I
                 yield line
         if (first := _TIME.search(block)) and (time := first[1].decode()) < wanted.since:
             return
+
+
+def _text_matcher(text: str) -> Callable[[bytes], bool]:
+    """Return a function that tells whether log lines contain `text`, either as they are stored or as they are shown.
+
+    A line is stored as JSON, and its fields are shown as `name=value`. Several such fields may be in any order.
+    """
+    terms = []
+    for term in _BEFORE_FIELD.split(text.strip()) if _FIELD.match(text.strip()) else [text]:
+        spellings = [_stored_spellings(term)]
+        if field := _FIELD.match(term):
+            spellings.append(f'"{field[1]}": ?"?(?:{_stored_spellings(field[2])})')
+        terms.append(re.compile("|".join(spellings).encode()))
+    return lambda raw: all(term.search(raw) for term in terms)
+
+
+def _stored_spellings(text: str) -> str:
+    """Return a pattern for a text as it is, and as JSON escapes it."""
+    escaped = (json.dumps(text, ensure_ascii=is_ascii)[1:-1] for is_ascii in (True, False))
+    return "|".join(map(re.escape, dict.fromkeys((text, *escaped))))
 
 
 def _read_blocks_backwards(file: Path, start: int, end: int) -> Iterator[bytes]:

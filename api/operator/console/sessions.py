@@ -47,7 +47,8 @@ _COOKIE_BYTES_MAX = 4000
 """The size limit of a session token. Browsers store up to 4,096 bytes for a cookie's name and value (RFC 6265, 6.1)."""
 
 _DIAGNOSTIC_PATHS = frozenset(
-    b"/console/api/" + path for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic")
+    b"/console/api/" + path
+    for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic", b"operator/logs")
 )
 """The paths that an operator needs to diagnose an outage. Only these paths are served while the list of signed-out
 sessions cannot be read."""

@@ -52,6 +52,22 @@ def test_lines_are_merged_filtered_and_followed_over_a_rotation(tmp_path, monkey
     assert [search_logs(config, LogFilter(limit)).more for limit in (4, 5)] == [True, False]
 
 
+@pytest.mark.parametrize("encode", [msgspec.json.encode, lambda line: json.dumps(line).encode()])
+def test_a_text_matches_a_line_as_it_is_shown(tmp_path, encode):
+    def events(text):
+        return "".join(line.event for line in search_logs(config, LogFilter(text=text)).lines)
+
+    config, lines = Config(format=1, cluster_id="", base=str(tmp_path)), {"a": ("PUT", 403), "b": ("GET", 200)}
+    (tmp_path / "run").mkdir()
+    with (tmp_path / "run/api-1.log").open("wb") as file:
+        for event, (method, status) in lines.items():
+            fields = {"method": method, "status": status, "bytes": 403, "reason": f'no "caf\u00e9" at x={event}'}
+            file.write(encode({"event": event, "level": "info", "time": "2026-03-01T09:30:00Z", **fields}) + b"\n")
+    assert events("403") == events("caf\u00e9") == events('reason=no "caf') == "ab"
+    assert events("status=403") == events("status=4  method=PUT") == events('method="PUT"') == events("x=a") == "a"
+    assert events("status=403 method=GET") == events("status=(") == ""
+
+
 async def test_the_command_gets_the_logs_and_each_node_passes_them_on():
     async with watched(members=1, chunkds=1) as w:
         apps, deadline = w.cluster.apps, trio.current_time() + TIMEOUT_S
