@@ -635,7 +635,7 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `made` and `made_bytes` count the replicas created since `started_ms`.
     * `left` and `left_bytes` count the replicas that are still to be created. If only `left_bytes` is 0, the repair has
       exceeded its estimate, and the remainder is unknown until the next replica scan.
-    * `draining` has the number of chunks that each draining disk still holds.
+    * `draining` has the number of chunks that each draining disk still holds. It is an estimate while they move.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     * `crowded` is the number of chunks whose replicas shared a host or a drive at the last replica scan.
     * `fragile` is the number of readable chunks that would not have survived the loss of a zone at the last replica

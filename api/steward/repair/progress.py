@@ -170,10 +170,15 @@ class RepairProgressTracker:
 
     def _add_created_files(self, files: int, size: int) -> None:
         now = self.now
+        left = max(min(now.left, 1), now.left - files)
+        if now.step == "moving" and left < now.left:
+            # A scan does not count its work by disk, so each draining disk is assumed to advance at the same pace.
+            share = left / now.left
+            self.change(draining={one: max(min(n, 1), round(n * share)) for one, n in now.draining.items()})
         self.change(
             made=now.made + files,
             made_bytes=now.made_bytes + size,
-            left=max(min(now.left, 1), now.left - files),
+            left=left,
             left_bytes=max(0, now.left_bytes - size) if files < now.left else 0,
         )
 
