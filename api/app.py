@@ -411,7 +411,7 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
-        kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
+        kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), meta, config),
         maintenance_blueprint(config, meta, nodes, status.read),
         logs_blueprint(status.collect_status_inputs),
         metrics_blueprint(metrics),

@@ -9,9 +9,11 @@ from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
 from cluster.config import CODING_PATTERN, Config
 from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
+lazy from api.core.operations.dependents import check_no_rule_uses_class
 
 type _DiskId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}$", max_length=32)]
 
@@ -59,8 +61,10 @@ def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
     @blueprint.delete("/classes/<name:name>")
     @described(status=204)
     async def remove_class(name: str) -> ResponseReturnValue:
-        """Remove a storage class that has no objects."""
-        await meta.commit(RemoveClass(name), deadline=begin_request("trilith:RemoveClass").deadline)
+        """Remove a storage class that has no objects, and that no lifecycle rule uses."""
+        call = begin_request("trilith:RemoveClass")
+        await check_no_rule_uses_class(MetaCalls(meta, until=call.deadline), name)
+        await meta.commit(RemoveClass(name), deadline=call.deadline)
         return "", 204
 
     return blueprint

@@ -13,13 +13,17 @@ from api.protocols.rest.errors import error_response
 from api.runtime.http.messages import parse_query
 from api.runtime.http.quart_adapter import to_quart_response
 from api.runtime.openapi.operations import described
+from cluster.config import Config
 from cluster.errors import Refused
-from cluster.limits import Limits
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.named_keys import DEFAULT_KEY
+lazy from api.core.operations.dependents import check_no_setting_uses_key
 
 
-def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
+def kms_blueprint(keys: KeyAdministration, meta: Metadata, config: Config) -> Blueprint:
     """Return the routes that manage named encryption keys."""
-    blueprint = Blueprint("kms", __name__)
+    blueprint, limits = Blueprint("kms", __name__), config.limits
 
     @blueprint.errorhandler(Refused)
     async def respond_with_error(error: Refused) -> ResponseReturnValue:
@@ -72,13 +76,15 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @blueprint.delete("/kms/<name:name>")
     @described(action="trilith:ManageNamedKeys", query=("in_use",))
     async def remove_named_key(name: str) -> ResponseReturnValue:
-        """Remove a key. Removing a key that objects still use requires `in_use=true`."""
+        """Remove a key that no setting uses. Removing a key that objects still use requires `in_use=true`."""
         call, in_use = (
             begin_request("kms:DeleteKey", "in_use"),
             parse_query(request.query_string).get("in_use", "false"),
         )
         if in_use not in ("true", "false"):
             raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; it must be true or false")
+        if name != DEFAULT_KEY:  # which is never removed
+            await check_no_setting_uses_key(MetaCalls(meta, until=call.deadline), config.s3, name)
         await keys.remove(name, call, in_use=in_use == "true")
         return "", 204
 

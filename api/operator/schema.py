@@ -142,7 +142,9 @@ class ChunkdFacts(msgspec.Struct):
 
     `host` is the address at which other nodes reach the daemon. It is empty for a Unix socket, and for a daemon on
     another host while there is no leader. `folder` and `drive` are the daemon's last reported values, or empty if
-    unknown.
+    unknown. A disk of `trilith server` `leaves_with_folder`, so its removal needs no drain.
+
+    The metadata has the `weight` and the drain of a disk. They are 0 and false unless the disk `has_metadata`.
     """
 
     name: str
@@ -173,6 +175,8 @@ class ChunkdFacts(msgspec.Struct):
     loading: bool = False
     folder: str = ""
     drive: str = ""
+    leaves_with_folder: bool = False
+    has_metadata: bool = False
 
     @property
     def drive_fault(self) -> str:

@@ -100,9 +100,12 @@ def record_backup_cleanup_error(counters: Counters, space: int, command: RecordB
 
 
 def forget_last_good_backup(counters: Counters, space: int, command: ForgetBackup) -> Result:
-    """Remove the last successful run from the backup record of a destination."""
+    """Remove the last successful run from the backup record of a destination. From level 8 on, a record without a
+    schedule also loses its failed run."""
     record = _load_backup_record(counters, space, command.destination)
-    if record.good is not None:
+    if counters.state.level >= 8 and record.schedule is None:
+        put_backup_record(counters.rows, space, replace(record, good=None, failed=None, failures=0))
+    elif record.good is not None:
         put_backup_record(counters.rows, space, replace(record, good=None))
     return Done(counters.next_revision(space))
 

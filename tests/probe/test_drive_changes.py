@@ -179,8 +179,8 @@ def test_another_drive_is_removed_while_the_server_returns_from_a_cancelled_remo
 
 @pytest.mark.parametrize("kind", ["add", "remove", "replace"])
 def test_the_operator_api_cancels_only_the_change_that_it_names(kind):
-    def request(name):
-        return site.servers[0].client(operator=True)("POST", "/disks/cancel", json.dumps({"change": name}).encode())
+    def request(name, **more):
+        return site.operator("POST", "/disks/cancel", {"change": name, **more})
 
     site, objects = start(4)
     usual, reshape._advance_conversion_and_drain = reshape._advance_conversion_and_drain, lambda *_: ChangeWait("test")
@@ -195,6 +195,7 @@ def test_the_operator_api_cancels_only_the_change_that_it_names(kind):
     name = change(site, "", "the data to be rebuilt" if kind == "replace" else "test")["change"]
     for other in ("", "layout", f"remove {folders(site)[2]}"):
         assert ((refusal := request(other)).status, refusal.json["code"]) == (409, "CannotCancel")
+    assert " would " in request(name, plan=True).json["lines"][-1]
     assert request(name).json == {"change": name}
     reshape._advance_conversion_and_drain = usual
     if kind == "replace":

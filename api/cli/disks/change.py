@@ -29,6 +29,8 @@ from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskR
 lazy from api.host.admin.cancel import cancel_removal
 lazy from api.host.admin.disks import change_disk
 lazy from api.host.admin.reshape import remove_server_folder
+lazy from api.operator.admin.disks.server_state import find_removable_folder
+lazy from cluster.local.takeover import enclosing_minio_folder
 
 WEIGHT_RANGE = click.IntRange(0, 2**63 - 1)
 
@@ -77,7 +79,7 @@ def change(
 @click.option(
     "--cancel",
     is_flag=True,
-    help="Stop draining and use the disk again. Chunks that were already moved are not moved back.",
+    help="Stop draining and use the disk again. Its share of the data moves back.",
 )
 @click.option("--force", is_flag=True, help="Drain the disk even if the other disks are too few or too full.")
 @plan_option
@@ -119,11 +121,14 @@ def remove(
     On the disk's host, the disk's process stops and its section is removed from cluster.toml. The disk's folder is not
     deleted.
 
-    NAME may also be a folder of `trilith server`, such as /mnt/d4 or ./d4. The server then moves the data and the
-    metadata to its other folders, adjusts the redundancy of its buckets to the remaining folders, and releases the
-    folder.
+    A disk of `trilith server` needs no drain, and NAME may also be its folder, such as /mnt/d4 or ./d4. The server
+    moves the data and the metadata to its other folders, adjusts the redundancy of its buckets to the remaining
+    folders, and releases the folder.
     """
     printer.warning_prefix = "at risk"
+    is_local_disk = "/" not in name and not find_remote_operator_settings(*cluster)
+    if is_local_disk and (found := find_removable_folder(load_cluster_config(cluster.directory), name)):
+        name = str(enclosing_minio_folder(Path(found.path)))
     if cancel and (lose_chunks or "/" not in name):
         raise click.UsageError(
             "--cancel needs the path of a folder, and no --lose-chunks; "

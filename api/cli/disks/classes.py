@@ -9,6 +9,7 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
 from api.cli.output import print_json
 from api.client.http import decode
+from api.core.operations.dependents import check_no_rule_uses_class
 from api.host.session import run_with_admin
 from api.operator.admin.action import Admin
 from api.operator.admin.disks.change import find_disk
@@ -84,8 +85,13 @@ def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
 @_class_name_argument
 @dir_option()
 def remove(name: str, directory: str | None) -> None:
-    """Remove the storage class NAME, which must have no objects. Its disks return to STANDARD."""
-    _commit_class_command(directory, (), lambda _: RemoveClass(name))
+    """Remove the storage class NAME, which no object and no lifecycle rule may use. Its disks return to STANDARD."""
+
+    async def act(admin: Admin) -> None:
+        await check_no_rule_uses_class(admin.meta, name)
+        await admin.meta.commit(RemoveClass(name))
+
+    run_with_admin(load_cluster_config(directory), act, quiet=True)
     click.echo(f"removed the class {name}")
 
 

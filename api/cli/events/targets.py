@@ -259,7 +259,7 @@ def try_out(name: str, cluster: SelectedCluster, as_json: bool) -> None:
 )
 @uses_operator_port
 def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> None:
-    """Remove a target that no bucket uses."""
+    """Remove a target that no bucket and no backup uses."""
     with cluster.operator() as client:
         try:
             client.call("DELETE", target_api_path(name), query={"force": str(force).lower()}).body()

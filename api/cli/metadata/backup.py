@@ -12,7 +12,7 @@ import click
 
 from api.cli.metadata import full_backup
 from api.cli.metadata.password import LACKS_PASSWORD, adopt_given_password, secret_options
-from api.cli.options import DurationType, dir_option, json_option, load_cluster_config
+from api.cli.options import DurationType, dir_option, json_option, load_cluster_config, yes_option
 from api.cli.output import print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
 from api.host.admin.saving import save_metadata_backup
@@ -49,6 +49,7 @@ from metaraft.backup.backup_file import Manifest, read_manifest, sort_backups
     help="Start a new backup if the previous one has disappeared. With --metadata-only, overwrite the file.",
 )
 @click.option("--take-over", is_flag=True, help="Write even though a copy of this server has made the newest run.")
+@yes_option
 @json_option
 def save(
     file: str,
@@ -61,6 +62,7 @@ def save(
     secrets: BackupSecrets,
     force: bool,
     take_over: bool,
+    yes: bool,
     as_json: bool,
 ) -> None:
     """Back up a consistent state of a running cluster to DESTINATION, including all writes acknowledged so far.
@@ -85,6 +87,7 @@ def save(
             read=read,
             force=force,
             takes_over=take_over,
+            yes=yes,
             as_json=as_json,
         )
         return

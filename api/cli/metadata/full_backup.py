@@ -27,6 +27,7 @@ from api.host.backup.opening import (
     scratch_parent_folder,
 )
 from api.host.backup.passwords import NO_SECRETS, BackupSecrets, has_keys_of_run, opens_run
+from api.host.backup.pruning import describe_unexpected_pruning
 from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
 from api.host.backup.termination import interrupted_by_sigterm
 from api.host.backup.verify import report_backup_damage, report_missing_backup, verify_run_content
@@ -63,6 +64,7 @@ def run_full_backup(
     read: bool,
     force: bool,
     takes_over: bool,
+    yes: bool,
     as_json: bool,
 ) -> None:
     """Run a full backup, print the result, and set up the schedule if `every_s` is given.
@@ -72,6 +74,11 @@ def run_full_backup(
     log_only_errors()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:
         validate_backup_schedule(config, text, schedule.every_s)
+    if not yes and (
+        pruning := describe_unexpected_pruning(config, text, keep, sets_schedule=bool(schedule), secrets=secrets)
+    ):
+        print_message(f"{escape_for_terminal(pruning)}.")
+        confirm()
     password, problem = adopt_given_password(config, secrets.password)
     secrets = replace(secrets, password=password)
     with _print_resume_hint_on_interrupt(), progress_meter() as progress:

@@ -53,6 +53,7 @@ from api.runtime.http.version_ids import selector_version_id
 from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.buckets import STORABLE_BUCKET_NAME
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
@@ -113,9 +114,9 @@ class Authorizer:
     ) -> None:
         """Create an authorizer.
 
-        `may_exist` returns whether a bucket can have a name; other names are not looked up. `region_of` returns the
-        region that policies see for a bucket, or for a request without a bucket. `key_arn` returns the ARN for a KMS
-        key id that a client has sent.
+        `may_exist` returns whether a bucket can have a name; other names are looked up only for the root key.
+        `region_of` returns the region that policies see for a bucket, or for a request without a bucket. `key_arn`
+        returns the ARN for a KMS key id that a client has sent.
         """
         self.administrators = AdminAuthorizer(meta, keyring)
         self._key_arn = key_arn
@@ -616,12 +617,15 @@ class Authorizer:
             raise
         if len(self._buckets) >= _CACHE_MAX:
             self._buckets.clear()
-        self._buckets[name] = known
+        if self._may_exist(name):
+            self._buckets[name] = known
         return known
 
     async def _read_bucket(self, name: str, call: Call) -> _CachedBucket:
         """Read a bucket and its access rules."""
-        if not self._may_exist(name):
+        # Only the root key reaches a bucket with an invalid name, to empty and delete it. A policy for the objects of
+        # `photos` would also match a bucket named `photos/restored`.
+        if not (self._may_exist(name) or (call.principal.kind == "root" and STORABLE_BUCKET_NAME.fullmatch(name))):
             raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
         found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
         return _CachedBucket(found.bucket, bucket_rules(found), found.access_revision)

@@ -13,7 +13,7 @@ from api.core.data.coding.placement import choose_automatic_erasure_coding, unsu
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.kms.names import key_name, no_such_key
 from api.core.operations.commits import commit, read
-from api.core.operations.names import check_bucket_name, is_possible_bucket_name
+from api.core.operations.names import check_bucket_name
 from api.runtime.http.cache_control import check_cache_control
 from cluster.config import CODING_PATTERN
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
@@ -21,6 +21,7 @@ from cluster.limits import DRIVE_WAIT_S, LIST_LIMIT_MAX
 from cluster.text import plural
 from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.commands.buckets import (
+    STORABLE_BUCKET_NAME,
     CreateBucket,
     DeleteBucket,
     SetBucketEncryption,
@@ -555,5 +556,5 @@ class _BucketDeletion:
 
 def _check_bucket_name_possible(name: str) -> None:
     """Check, without a query, that a bucket could have this name. Raises Refused (NoSuchBucket) otherwise."""
-    if not is_possible_bucket_name(name):
+    if not STORABLE_BUCKET_NAME.fullmatch(name):
         raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")

@@ -20,7 +20,7 @@ from api.host.admin.reshape import (
 from api.host.background import wait_until
 from api.host.folders.folder import CANCELLED_FILE
 from api.host.session import run_with_admin
-from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
+from api.operator.admin.action import ActionObserver
 from api.operator.admin.disks.remove import plan_removal
 from api.operator.admin.schema import DiskRemoval
 from cluster.config import Config
@@ -36,21 +36,25 @@ RELEASE_TIMEOUT_S = 60.0
 """How long the supervisor may take to stop the processes on a drive."""
 
 
-def cancel_reported_change(config: Config, change: str) -> None:
+def cancel_reported_change(config: Config, change: str, observer: ActionObserver, *, plan: bool) -> None:
     """Cancel a change by its name in the status, such as `remove /mnt/d4`. Does not wait for data to move back.
 
     Raises Refused (CannotCancel) if no such change is in progress, and the errors of that kind of cancellation.
     """
     words = change.split(" ", 1)
     match words if _find_change(config, *words) else None:
+        case ["add"] if plan:
+            cancel_growth(config, observer, plan=True)
         case ["add"]:
-            _request_end_of_growth(config, SILENT_OBSERVER, plan=False)
+            _request_end_of_growth(config, observer, plan=False)
         case ["remove", folder]:
-            cancel_removal(config, Path(folder), SILENT_OBSERVER, plan=False)
+            cancel_removal(config, Path(folder), observer, plan=plan)
         case ["replace", folder]:
-            cancel_replacement(config, folder, SILENT_OBSERVER, plan=False)
+            cancel_replacement(config, folder, observer, plan=plan)
+        case ["layout"] if plan:
+            observer.result_line("the server would return to its previous layout")
         case ["layout"]:
-            cancel_improvement(config, SILENT_OBSERVER)
+            cancel_improvement(config, observer)
         case _:
             raise Refused("CannotCancel", f"the change {change!r} is not in progress")
 

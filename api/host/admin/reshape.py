@@ -201,7 +201,7 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
         )
         raise Refused("UnknownNode", f"{folder} is not a directory that can be removed from the server: {advice}")
     if found is not None and not {*found.nodes} & {*layout.leaving}:
-        _begin_folder_removal(config, found, observer, request)
+        begin_folder_removal(config, found, observer, request)
     if request.plan:
         return
     if read_layout(config).leaving:
@@ -351,7 +351,9 @@ def _layout_without(folders: Sequence[ServerFolder], layout: ServerLayout) -> Se
     return replace(layout, is_changing=True, leaving=leaving, retired=(*layout.retired, *(one.path for one in folders)))
 
 
-def _begin_folder_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
+def begin_folder_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
+    """Describe the removal of a folder, and request it unless this is a dry run. Raises Refused (CannotDrain,
+    LastCopies) if the server cannot do without the folder."""
     before, removals = read_layout(config), check_folder_removal(config, [folder], observer, request)
     if request.plan:
         return

@@ -16,6 +16,8 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
+from api.host.backup.pruning import describe_unexpected_pruning
+from api.operator.admin.backup_schedules import unconfirmed_pruning_error
 from api.operator.admin.schema import BackupOptions, BackupOutcome
 from api.steward.backup_password import NEEDS_KEY_FILE
 from cluster.config import Config
@@ -29,7 +31,8 @@ from metaraft.protocol.commands.backups import BackupSchedule
 def add_requested_run(config: Config, request: BackupOptions, *, is_new: bool) -> BackupOutcome:
     """Back up the cluster. `is_new` is true if the cluster has no record of a full backup at the destination.
 
-    Raises Refused (BadDestination) if the destination is not allowed, and the errors of `add_backup_run`.
+    Raises Refused (BadDestination) if the destination is not allowed, Refused (DeletesRuns) if the deletion of runs is
+    not confirmed, and the errors of `add_backup_run`.
     """
     if (name := canonical_destination(request.destination)) != request.destination:
         raise Refused("BadDestination", f"write the destination as {name}")
@@ -37,6 +40,10 @@ def add_requested_run(config: Config, request: BackupOptions, *, is_new: bool) -
         _check_new_destination(config, name)
     if request.every_s and not config.steward:
         raise Refused("NoSteward", "scheduled backups need a steward, and this host has none")
+    if not request.delete_runs and (
+        pruning := describe_unexpected_pruning(config, name, request.keep, sets_schedule=bool(request.every_s))
+    ):
+        raise unconfirmed_pruning_error(pruning)
     schedule = BackupSchedule(request.every_s, request.keep) if request.every_s else None
     added = add_backup_run(config, name, request.keep, schedule=schedule)
     return BackupOutcome(added.run.name, _list_problems(added), _list_advice(config, added))

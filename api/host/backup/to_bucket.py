@@ -32,6 +32,7 @@ from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.readability import ReadabilityChecker
 from api.core.operations.lifecycle.rules import Rules
 from api.core.operations.lifecycle.stored import decode
+from api.core.operations.names import check_bucket_name
 from api.core.operations.permissions.links import LINK_SETTINGS
 from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.fill import find_lost_chunk_ids, store_restored_chunks
@@ -122,8 +123,8 @@ def restore_into_bucket(
 ) -> Extracted:
     """Restore the objects that `name` selects into the bucket `into`, which is created if it is missing.
 
-    Raises Unavailable (TooFewDisks) if a chunk cannot be stored. The errors of `BackupRunReader` and of the metadata
-    client propagate.
+    Raises Refused (InvalidBucketName) if that bucket cannot be created, and Unavailable (TooFewDisks) if a chunk cannot
+    be stored. The errors of `BackupRunReader` and of the metadata client propagate.
     """
     source, keys = saved.query(GetBucket(name.bucket)).bucket, saved.matching_versions(name)
     apply_outbound_config(config.outbound)
@@ -186,6 +187,7 @@ def _ensure_bucket(cluster: BlockingClusterConnection, saved: BackupRunReader, s
     with suppress_refused("NoSuchBucket"):
         cluster.call(meta.read, GetBucket(name))
         return []
+    check_bucket_name(name, like_minio=name == source.name)  # a bucket may have come from MinIO
     scheme, disks = source.scheme, cluster.call(cluster.admin.read_space).disks
     if (
         unsupported_coding_reason(scheme, disks)

@@ -92,4 +92,14 @@ class ActionObserver:
         """Confirm an irreversible change that the action has just described. Raise Refused to prevent the change."""
 
 
+class LineCollector(ActionObserver):
+    """Keeps the lines of an action's result, for a response of the operator API."""
+
+    def __init__(self) -> None:
+        self.lines: tuple[str, ...] = ()
+
+    def result_line(self, text: str) -> None:
+        self.lines += (text,)
+
+
 SILENT_OBSERVER = ActionObserver()

@@ -93,9 +93,11 @@ class DiskOutcome(Plan, frozen=True):
 
 
 class DriveChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change of a server's drives. `change` is the field of that name in a finding of the status."""
+    """A change of a server's drives. `change` is the field of that name in a finding of the status. With
+    `plan`, the response only describes what the cancellation would do."""
 
     change: Annotated[str, msgspec.Meta(max_length=4200)]
+    plan: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -173,10 +175,16 @@ class BackupDestination(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class BackupOptions(BackupDestination, frozen=True):
-    """The options `--every` and `--keep` of `trilith backup add`. If `keep` is 0, all runs are kept."""
+    """The options `--every` and `--keep` of `trilith backup add`. If `keep` is 0, all runs are kept.
+
+    With `new`, a destination whose backup the status already lists is refused. `delete_runs` confirms a `keep` that
+    deletes runs which the destination has kept so far.
+    """
 
     every_s: Annotated[int, msgspec.Meta(ge=60, le=BACKUP_INTERVAL_S_MAX)] | None = None
     keep: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
+    new: bool | msgspec.UnsetType = msgspec.UNSET
+    delete_runs: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class NewBackupPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

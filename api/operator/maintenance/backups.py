@@ -14,6 +14,7 @@ import trio
 from api.core.access.call import Call
 from api.core.access.principal import access_denied_error
 from api.operator.admin.action import Admin
+from api.operator.admin.backup_schedules import describe_pruning, lowers_kept_runs, unconfirmed_pruning_error
 from api.operator.admin.requested_work import BACKUP, POLL_S, RESTORE, BackgroundProcess, ProcessResult, StartedProcess
 from api.operator.admin.schema import (
     BackupDestination,
@@ -28,7 +29,7 @@ from api.operator.admin.schema import (
     LatestRestore,
     SavedRuns,
 )
-from api.runtime.workers.tasks import ScheduleBackup, run_task_in_subprocess
+from api.runtime.workers.tasks import ForgetDestination, ScheduleBackup, run_task_in_subprocess
 from api.steward.backup_password import BackupPassword, encode_password_file
 from api.steward.host_sync.items import encode_contents
 from api.steward.host_sync.publishing import publish_items, update_host_files
@@ -38,16 +39,19 @@ from cluster.host_files import BACKUP_PASSWORD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.backups import BackupRecord, BackupSchedule, SetBackupSchedule
 from metaraft.protocol.queries.backups import ListBackups
+from metaraft.protocol.queries.targets import GetTarget
 
 START_WAIT_S = 30.0
 """How long a request waits for its backup to begin. The process first checks the destination, which may hang."""
+
+_OWN_CODES = ("BadDestination", "DeletesRuns", "InvalidBucketName", "NotInBackup")
 
 
 async def start_backup(admin: Admin, request: BackupOptions, call: Call) -> LatestBackup:
     """Start a full backup on this host, and return its state once it has begun. The backup outlives the request.
 
-    Raises Refused (AccessDenied, BadDestination) if the caller cannot use the destination, Refused (BackupRunning) if
-    another backup is in the way, and Unavailable (BackupFailed) if the process fails.
+    Raises Refused (AccessDenied, BadDestination) if the caller cannot use the destination, Refused (BackupRunning,
+    BackupExists, DeletesRuns) if another backup is in the way, and Unavailable (BackupFailed) if the process fails.
     """
     if not request.destination.startswith(("/", "target:")):
         raise Refused("BadDestination", "the destination must be the absolute path of a folder, or target:NAME")
@@ -58,7 +62,11 @@ async def start_backup(admin: Admin, request: BackupOptions, call: Call) -> Late
     work, key = BackgroundProcess(admin.config, BACKUP), call.idempotency or call.trace_id
 
     def start() -> StartedProcess:
-        if record.running and not ((latest := work.read_latest_record()) and latest.key == key):
+        is_retry = (latest := work.read_latest_record()) is not None and latest.key == key
+        if request.new and (record.schedule or host) and not is_retry:
+            advice = "start a run of that backup or change its schedule, or choose another destination"
+            raise Refused("BackupExists", f"{request.destination} already has a backup; {advice}")
+        if record.running and not is_retry:
             raise Refused("BackupRunning", f"a backup to this destination is already running on {record.running.host}")
         try:
             return work.start(request, key, _command_line(admin.config, "add", request, host))
@@ -87,16 +95,45 @@ async def latest_backup(admin: Admin) -> LatestBackup:
     return LatestBackup() if good and good.began_ms > latest.began_ms else latest
 
 
+async def check_schedule_keeps_runs(admin: Admin, lock: trio.Lock, request: BackupOptions) -> None:
+    """Raise Refused (DeletesRuns) if a changed schedule would delete runs that are kept so far, unless the request
+    confirms that. Raises Refused (BadDestination) if the cluster has no such backup."""
+    name, schedule = request.destination, (await _find_record(admin, request.destination)).schedule
+    if request.delete_runs or not request.every_s or not lowers_kept_runs(schedule, request.keep, sets_schedule=True):
+        return
+    if schedule is None:
+        await _require_recorded_backup(admin, name)
+    try:
+        runs = (await list_saved_runs(admin, lock, BackupDestination(name))).runs
+    except (Refused, Unavailable) as error:
+        doubt = f"the next run may delete older runs, which cannot be counted now: {error.message}"
+        raise unconfirmed_pruning_error(doubt) from error
+    if pruning := describe_pruning(name, len(runs), schedule, request.keep):
+        raise unconfirmed_pruning_error(pruning)
+
+
 async def change_schedule(admin: Admin, request: BackupOptions) -> None:
     """Set the schedule of a destination that has a full backup, or remove the schedule if `every_s` is None.
 
-    Raises Refused (BadDestination, NoSuchSchedule) if the cluster has no such backup or schedule.
+    Raises Refused (BadDestination, NoSuchSchedule, NoSuchTarget) if the cluster has no such backup, schedule or target.
     """
     if (await _find_record(admin, request.destination)).schedule is None:
         await _require_recorded_backup(admin, request.destination)
+    if request.every_s and request.destination.startswith("target:"):
+        await admin.meta.read(GetTarget(request.destination.removeprefix("target:").partition("/")[0]))
     schedule = BackupSchedule(request.every_s, request.keep) if request.every_s else None
     command = msgspec.json.encode(SetBackupSchedule(request.destination, schedule))
     await run_task_in_subprocess(admin.config, ScheduleBackup(msgspec.Raw(command)))
+
+
+async def forget_backup(admin: Admin, destination: str) -> None:
+    """Remove a destination and its schedule from the cluster. The files at the destination are kept.
+
+    Raises Refused (BackupRunning) during a run, and the errors of `remove_schedule`.
+    """
+    if (await _find_record(admin, destination)).running:
+        raise Refused("BackupRunning", "a backup to this destination is running; wait for it, or stop it")
+    await run_task_in_subprocess(admin.config, ForgetDestination(destination))
 
 
 def describe_password(config: Config) -> BackupPasswordFacts:
@@ -223,4 +260,4 @@ def _decode_result[T](ended: ProcessResult, shape: type[T]) -> T:
         raise Unavailable(failure, ": ".join((failed, *ended.notes[-1:]))) from error
     # Replace other error codes, because they may come from another store (such as AccessDenied) and must not be
     # mistaken for errors of the operator API.
-    raise Refused(code if code in ("BadDestination", "NotInBackup") else failure, message)
+    raise Refused(code if code in _OWN_CODES else failure, message)

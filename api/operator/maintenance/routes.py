@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+import msgspec
 import trio
 from msgspec.structs import replace
 from quart import Blueprint, ResponseReturnValue, jsonify
@@ -43,15 +44,18 @@ from api.operator.request import NO_STORE
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
-from api.runtime.workers.tasks import CancelDriveChange, run_task_in_subprocess
+from api.runtime.workers.tasks import CancelDriveChange, RemoveServerDisk, run_task_in_subprocess
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
 lazy from api.operator.admin.disks.requests import execute_disk_request
+lazy from api.operator.admin.disks.server_state import find_removable_folder
 lazy from api.operator.admin.requested_checks import latest_check, run_check
 lazy from api.operator.maintenance.backups import (
     change_password,
     change_schedule,
+    check_schedule_keeps_runs,
     describe_password,
+    forget_backup,
     latest_backup,
     latest_restore,
     list_backup_run,
@@ -102,7 +106,8 @@ def maintenance_blueprint(
     @blueprint.post("/disks/<name:name>/remove")
     @changes_disk(body=DiskRemoval)
     async def remove_disk(name: str) -> ResponseReturnValue:
-        """Remove a disk that is drained or lost. Its chunk daemon must then be stopped from a shell on its host."""
+        """Remove a disk that is drained or lost. Its chunk daemon must then be stopped from a shell on its host. A
+        `trilith server` needs neither step, and removes the disk's folder in the background."""
         return respond_to_disk_request(
             begin_request("trilith:RemoveDisk"), name, await read_body(DiskRemoval, config.limits)
         )
@@ -133,6 +138,10 @@ def maintenance_blueprint(
 
     def respond_to_disk_request(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
         async def work() -> DiskOutcome:
+            if isinstance(body, DiskRemoval) and find_removable_folder(config, name):
+                await _reauthorize_request(admin, call)
+                output = await run_task_in_subprocess(config, RemoveServerDisk(name, body.lose_chunks, body.plan))
+                return msgspec.json.decode(output, type=DiskOutcome)
             await nodes.polls.poll_skipped_daemons()
             left = (
                 _remaining_manual_steps(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
@@ -154,17 +163,18 @@ def _add_cancel_route(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunne
     lock = trio.Lock()
 
     @blueprint.post("/disks/cancel")
-    @described(action="trilith:ManageDisks", body=DriveChange, returns=(DriveChange, LateFailure))
+    @described(action="trilith:ManageDisks", body=DriveChange, returns=(DriveChange, DiskOutcome, LateFailure))
     async def cancel_drive_change() -> ResponseReturnValue:
         """Cancel a change of a server's drives. The status then shows how the server reverses that change."""
         call, body = begin_request("trilith:CancelDriveChange"), await read_body(DriveChange, admin.config.limits)
 
-        async def work() -> DriveChange:
+        async def work() -> DriveChange | DiskOutcome:
             async with lock:
                 await _reauthorize_request(admin, call)
-                await run_task_in_subprocess(admin.config, CancelDriveChange(body.change))
-            return body
+                output = await run_task_in_subprocess(admin.config, CancelDriveChange(body.change, bool(body.plan)))
+            return msgspec.json.decode(output, type=DiskOutcome) if body.plan else body
 
+        call.notes.action += "Plan" * bool(body.plan)
         return slow.respond(work)
 
 
@@ -184,9 +194,21 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunn
         """Set the schedule of a destination that has a full backup. Without `every_s`, remove the schedule."""
         call, body = begin_request("trilith:SetBackupSchedule"), await read_body(BackupOptions, config.limits)
         call.notes.resource = f"/backups/schedules/{body.destination}"
+        await check_schedule_keeps_runs(admin, process_lock, body)
         async with process_lock:
             await _reauthorize_request(admin, call)
             await change_schedule(admin, body)
+        return "", 204
+
+    @blueprint.post("/backups/forget")
+    @manages_backups(body=BackupDestination, status=204)
+    async def forget_backup_destination() -> ResponseReturnValue:
+        """Remove a destination and its schedule from the cluster. The runs at the destination are kept."""
+        call, body = begin_request("trilith:ForgetBackup"), await read_body(BackupDestination, config.limits)
+        call.notes.resource = f"/backups/forget/{body.destination}"
+        async with process_lock:
+            await _reauthorize_request(admin, call)
+            await forget_backup(admin, body.destination)
         return "", 204
 
     @blueprint.get("/backups/password")

@@ -15,6 +15,7 @@ from api.core.data.space import (
     is_disk_down_too_long,
     was_removed,
 )
+from api.operator.admin.disks.server_state import find_removable_folder
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
 from api.operator.status.report import RootCause, SectionReport, StatusInputs, StatusPollState, join_names
@@ -346,6 +347,8 @@ def build_chunkd_status(node: NodeState, space: SpaceInfo | None, config: Config
         packs=None if status is None or status.loading else status.packs,
         loading=status is not None and status.loading,
         host=_chunkd_host(node.name, disk, config),
+        leaves_with_folder=find_removable_folder(config, node.name) is not None,
+        has_metadata=disk is not None,
     )
 
 

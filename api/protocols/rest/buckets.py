@@ -16,9 +16,11 @@ from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.model import Scheme
+lazy from api.core.operations.dependents import check_no_inventory_uses_bucket
 
 blueprint = Blueprint("buckets", __name__)
 
@@ -100,6 +102,7 @@ async def get_bucket() -> Response:
 @described(action="s3:DeleteBucket")
 async def delete_bucket() -> Response:
     """Delete an empty bucket, and end the permissions that users, groups, roles and keys have in it. Returns 204."""
+    await check_no_inventory_uses_bucket(MetaCalls(operations.meta, until=request.call.deadline), request.bucket)
     await operations.buckets.delete(request.bucket, request.call)
     await end_permissions_of_bucket(services.access, request.bucket, request.call)
     return Response(204)

@@ -8,6 +8,8 @@ from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
+from metaraft.protocol.calls import MetaCalls
+lazy from api.core.operations.dependents import check_no_inventory_uses_bucket
 
 blueprint = Blueprint("sharing", __name__)
 
@@ -34,8 +36,10 @@ async def plan_removal() -> Response:
 @blueprint.get("/buckets/<name:bucket>/removals/bucket")
 @described(action="s3:DeleteBucket", returns=SharingChanges, logged_as="removals_plan")
 async def plan_removal_of_bucket() -> Response:
-    """Get the permissions that would end with the bucket."""
-    await services.operations.buckets.find(request.bucket, request.call)
+    """Get the permissions that would end with the bucket, or the refusal if an inventory needs the bucket."""
+    operations = services.operations
+    await operations.buckets.find(request.bucket, request.call)
+    await check_no_inventory_uses_bucket(MetaCalls(operations.meta, until=request.call.deadline), request.bucket)
     changes = await plan_bucket_removal(services.access, request.bucket, request.call, request.context)
     return json_response(200, SharingChanges(changes))
 

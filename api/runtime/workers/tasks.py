@@ -33,9 +33,11 @@ class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
 
 
 class CancelDriveChange(msgspec.Struct, frozen=True, tag="cancel_drive_change"):
-    """Cancel the change of a server's drives that a finding of the status calls `change`."""
+    """Cancel the change of a server's drives that a finding of the status calls `change`, or only `plan` that. The task
+    prints a `DiskOutcome`."""
 
     change: str
+    plan: bool = False
 
 
 class ScheduleBackup(msgspec.Struct, frozen=True, tag="schedule_backup"):
@@ -47,11 +49,27 @@ class ScheduleBackup(msgspec.Struct, frozen=True, tag="schedule_backup"):
     command: msgspec.Raw
 
 
-type Task = ReplaceNode | PrepareMember | Reshape | CancelDriveChange | ScheduleBackup
+class ForgetDestination(msgspec.Struct, frozen=True, tag="forget_destination"):
+    """Remove a backup destination from the status, as `trilith backup unschedule --forget` does."""
+
+    destination: str
 
 
-async def run_task_in_subprocess(config: Config, task: Task) -> None:
-    """Run a task in a separate process, and wait for it to finish. Cancellation terminates the process.
+class RemoveServerDisk(msgspec.Struct, frozen=True, tag="remove_server_disk"):
+    """Plan or begin the removal of the server's folder that has this disk. The task prints a `DiskOutcome`."""
+
+    name: str
+    lose_chunks: bool
+    plan: bool
+
+
+type Task = (
+    ReplaceNode | PrepareMember | Reshape | CancelDriveChange | ScheduleBackup | ForgetDestination | RemoveServerDisk
+)
+
+
+async def run_task_in_subprocess(config: Config, task: Task) -> bytes:
+    """Run a task in a separate process, and return its output. Cancellation terminates the process.
 
     Raises the task's own error if the task fails, Unavailable (TaskFailed) if the process crashes, and OSError if the
     process cannot be started.
@@ -67,3 +85,4 @@ async def run_task_in_subprocess(config: Config, task: Task) -> None:
                 "TaskFailed", f"the task's process exited with code {done.returncode}: {output}"
             ) from None
         raise error_from_wire(error)
+    return done.stdout

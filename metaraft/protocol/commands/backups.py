@@ -178,7 +178,7 @@ class RecordBackupCleanupError(Command[Done], frozen=True, tag="note_old_runs"):
 
 class ForgetBackup(Command[Done], frozen=True, tag="forget_backup"):
     """Delete the record of the last successful backup to a destination, because that backup was removed from the
-    destination."""
+    destination. From level 8 on, also delete the record of a failed run, unless the destination has a schedule."""
 
     destination: str
 

@@ -1,5 +1,6 @@
 """Commands on buckets and their settings."""
 
+import re
 from typing import ClassVar, Literal
 
 from metaraft.protocol.command_and_query import Command, Done
@@ -8,6 +9,10 @@ from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import BucketDone
+
+STORABLE_BUCKET_NAME = re.compile(r"[^\0\ud800-\udfff]{1,63}")
+"""Matches each name that `CreateBucket` accepts. Its callers apply the stricter rules of S3, but a restore from a
+backup did not do so before release 0.6.0."""
 
 
 class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):

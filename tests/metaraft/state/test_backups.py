@@ -113,6 +113,18 @@ def test_one_host_gets_a_scheduled_run_and_another_retries_with_backoff():
     assert records(meta) == {}
 
 
+def test_a_failed_run_is_forgotten_unless_its_schedule_retries_it():
+    meta = with_bucket()
+    meta.do(SetBackupSchedule("/b", DAY))
+    report(meta, ("/b", meta.do(SCHEDULED).revision), ended=True, code="NoRoom")
+    meta.do(ForgetBackup("/b"))
+    assert records(meta)["/b"].failures == 1
+    meta.do(SetBackupSchedule("/b", None))
+    report(meta, start(meta), ended=True, code="Interrupted")
+    meta.do(ForgetBackup("/b"))
+    assert records(meta) == {}
+
+
 def test_the_records_are_bounded_and_dated_files_displace_no_full_backup():
     meta = with_bucket()
     report(meta, start(meta), ended=True)

@@ -39,6 +39,7 @@ from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.queries.users import GetUser
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 lazy from api.core.events.notifications import definitions
+lazy from api.core.operations.dependents import check_no_backup_uses_target
 
 ALLOWED_USERS_MAX = 100
 """The maximum number of users in a target's allow list."""
@@ -82,8 +83,9 @@ class Targets:
     async def remove(self, name: str, call: Call, *, force: bool) -> None:
         """Remove a target. With `force`, also remove its notification rules and discard their undelivered events.
 
-        Raises Refused (TargetInUse) if a rule still uses the target.
+        Raises Refused if a rule (TargetInUse) or a backup (TargetHasBackup) still uses the target.
         """
+        await check_no_backup_uses_target(MetaCalls(self._meta, until=call.deadline), name)
         for _, state in (await subscriptions_by_target(self._meta, call.deadline)).get(name, ()) if force else ():
             await commit(self._meta, RemoveSubscription(state.subscription.id), call)
         await commit(self._meta, RemoveTarget(name), call, call.idempotency_key("RemoveTarget", "", name, None))

@@ -14,10 +14,12 @@ from api.operator.admin.disks.movement import (
     why_disks_cannot_hold_schemes,
     zone_warnings,
 )
+from api.operator.admin.disks.server_state import find_removable_folder
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES
+from cluster.local.server_layout import read_layout
 from cluster.text import human_bytes
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
@@ -74,6 +76,9 @@ async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> DiskCh
     """
     disk = find_disk(await admin.read_space(), name, admin.config)
     moved, risk = (DataMovement(), None) if cancel else await _assess_emptying_disk(admin, disk)
+    if cancel and disk.node in (layout := read_layout(admin.config)).leaving and not layout.cancel:
+        advice = f"Cancel that change instead: `trilith disk remove {disk.node} --cancel`"
+        risk = Risk("CannotCancel", f"the server is removing {disk.node}, and would drain it again", advice)
     command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")
     return DiskChangePlan(replace(disk, state=command.state), command, moved, risk=risk)
 
@@ -120,7 +125,12 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
 async def _assess_emptying_disk(admin: Admin, disk: Disk) -> tuple[DataMovement, Risk | None]:
     moved = await estimate_drain_movement(admin, disk.disk_id)
     reason = await why_disk_is_needed(admin, disk, moved.bytes)
-    return moved, None if reason is None else Risk("CannotDrain", reason, _ADVICE)
+    if reason is None:
+        return moved, None
+    if find_removable_folder(admin.config, disk.node) is None:
+        return moved, Risk("CannotDrain", reason, _ADVICE)
+    advice = "Remove the disk without draining it, so that the server first adapts its buckets to the other drives"
+    return moved, Risk("CannotDrain", reason, f"{advice}: `trilith disk remove {disk.node}`")
 
 
 def _daemon_for_capacity_change(admin: Admin, disk: Disk, capacity: int) -> ChunkClient:

@@ -52,7 +52,10 @@ async def _execute_drain(admin: Admin, name: str, request: DiskDrain, on_plan: O
     if not request.plan:
         await apply_disk_change(admin, planned, force=request.force)
     if request.cancel:
-        return _build_disk_outcome(planned, f"{name} {'would accept' if request.plan else 'accepts'} new chunks again")
+        if not request.plan:
+            return _build_disk_outcome(planned, f"{name} accepts new chunks again, and gets its share back")
+        moved = (await estimate_rebalancing(admin, planned.disk)).describe(admin.config)
+        return _build_disk_outcome(planned, f"{name} would accept new chunks again, and get its share back; {moved}")
     moved = planned.moved.describe(admin.config)
     return _build_disk_outcome(planned, moved if request.plan else f"{name} is being drained: {moved}")
 

@@ -6,6 +6,7 @@ from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING, redundanc
 from api.core.data.space import disks_in_use
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_drives import DiskSpace, describe_server
 from cluster.local.server_layout import read_choices, read_layout
 from cluster.planner.model import BucketUsage, Server
@@ -27,6 +28,15 @@ def read_server_drives(config: Config, space: SpaceInfo, statuses: Iterable[Node
     only_folder = ServerFolder(config.home, tuple(node.name for node in config.nodes), works=True)
     folders = server_folders(config.base) or [only_folder]
     return describe_server(config, read_layout(config), read_choices(config), folders, disks)
+
+
+def find_removable_folder(config: Config, disk: str) -> ServerFolder | None:
+    """Return the folder with which a disk leaves a `trilith server`, or None if the disk is drained and removed alone.
+    Reads only files of the server's work folder."""
+    folders, disks = server_folders(config.base), {node.name for node in config.chunkd} | {disk}
+    if len(folders) < 2 or is_reachable_by_other_hosts(config):
+        return None
+    return next((one for one in folders if disks.intersection(one.nodes) == {disk}), None)
 
 
 async def read_bucket_usage(meta: MetaCalls) -> tuple[BucketUsage, ...]:

@@ -4,7 +4,7 @@ import json
 
 import trio
 
-from tests.api.core.kms.keyed_cluster import DATA, KEY_ID, SSE, Keyed, get, put
+from tests.api.core.kms.keyed_cluster import DATA, KEY_ID, SSE, Keyed, get, put, under
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 
@@ -37,13 +37,16 @@ async def test_a_key_is_added_used_rotated_disabled_and_removed(monkeypatch) -> 
         for verb, error in (("disable", "KMS.DisabledException"), ("enable", "")):
             assert ((await trilith("kms", verb, "pay")).exit_code, await get(root, "k")) == (0, error)
 
+        refusal = await trilith("kms", "remove", "pay", "--in-use", "--yes")
+        assert "the default encryption of the bucket 'default'" in refusal.stderr
+        assert (await root("DELETE", "/default?encryption")).status == 204
         for more, given in (((), None), (("--yes",), None), (("--in-use",), "n\n")):
             assert (await trilith("kms", "remove", "pay", *more, given=given)).exit_code == 1
         assert await get(root, "k") == ""
         assert (await trilith("kms", "remove", "pay", "--in-use", given="y\n")).exit_code == 0
         assert (await trilith("kms", "ls")).stdout == "pay  removed  1 unreadable object\n"
         assert (await trilith("kms", "rm", "pay")).exit_code == 3
-        assert await put(root, "k", {}) == "KMS.NotFoundException"
+        assert await put(root, "k", under("pay")) == "KMS.NotFoundException"
 
         assert (await trilith("bucket", "set", "default", "--encrypt")).stdout == "default\n  encryption SSE-S3\n"
         assert (await root("PUT", "/default/k", DATA)).headers[SSE] == "AES256"

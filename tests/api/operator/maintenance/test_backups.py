@@ -67,6 +67,8 @@ async def test_a_requested_backup_runs_in_its_own_process_and_is_listed_and_unsc
             10_000,
             [],
         )
+        refusal = await root.operate("POST", "/backups/schedules", body | {"every_s": 3600, "keep": 1})
+        assert "would delete 1 of them" in refusal.json["message"]
         assert (await site.record()).schedule.keep == 2
         ann = await root.add_user("ann", MANAGER)
         assert (await ann.operate("POST", "/backups/schedules", body)).status == 204
