@@ -221,7 +221,7 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
         *(line for operation in full for line in _section(Coverage(operation, requests))),
         "## Configurations that cannot be set",
         "",
-        "These operations respond as Amazon S3 does for a bucket without that configuration.",
+        "These operations respond as Amazon S3 does for a bucket or an object without that configuration.",
         "",
         "| operation | response |",
         "|---|---|",

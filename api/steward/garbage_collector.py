@@ -277,7 +277,7 @@ class GarbageCollector:
         try:
             lifecycle = (await self._meta.read(GetBucket(command.bucket))).bucket.lifecycle
             rules = await self._rules.get(self._meta.read, command.bucket, lifecycle)
-            if rules is not None and rules.upload_expiration(command.key, 0) is not None:
+            if rules is not None and rules.upload_expiration(command.key, 0, {}) is not None:
                 return False
             after: int | None = 0
             while after is not None:

@@ -104,12 +104,20 @@ def part_ranges(body: AssembledBody, start: int, stop: int) -> list[PartRange]:
 def byte_range_of_part(version: Version, number: int) -> Span | None:
     """Return the byte range of the object that part `number` covers, or None if the object has no such part.
 
-    For an object that is not multipart, part 1 is the entire object (S3: GetObject, partNumber).
+    The parts of an object count from 1 without gaps, whichever numbers they had in the upload. For an object that is
+    not multipart, part 1 is the entire object (S3: GetObject, partNumber).
     """
     if not isinstance(version.body, AssembledBody):
         return Span(0, version.size) if number == 1 else None
-    part_index = version.body.part_index(number)
-    return None if part_index is None else Span(*version.body.part_offsets[part_index : part_index + 2])
+    return Span(*version.body.part_offsets[number - 1 : number + 1]) if number <= len(version.body.parts) else None
+
+
+def part_number_in_upload(version: Version, number: int) -> int:
+    """Return the number that part `number` of an object had in its upload, under which its row is stored. A number
+    after the last part gives the last part's."""
+    if not isinstance(version.body, AssembledBody) or not number:
+        return number
+    return version.body.parts[min(number, len(version.body.parts)) - 1][0]
 
 
 def parts_count(version: Version) -> int | None:

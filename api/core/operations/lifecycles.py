@@ -9,7 +9,7 @@ from api.core.access.call import Call
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import commit, read
 from api.core.operations.lifecycle import stored
-from api.core.operations.lifecycle.configuration import Configuration
+from api.core.operations.lifecycle.configuration import Configuration, refuse_rules_of_minio
 from api.core.operations.lifecycle.scan import QueryRunner, ScanStepResult, scan_next_step
 from api.core.operations.values import WriteResult
 from api.runtime.http.version_ids import normalize_for_idempotency_key
@@ -61,6 +61,8 @@ class Lifecycles:
         If `replaces` is not None, the current rules must have that revision; 0 means that there must be no rules.
         Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, RulesChanged).
         """
+        if new is not None and not self._buckets.like_minio:
+            refuse_rules_of_minio(new)
         current = (await self._buckets.find(bucket, call)).bucket.lifecycle
         if new is None and not current and not replaces:  # nothing to remove
             return
@@ -135,7 +137,7 @@ class Lifecycles:
     async def expiration_of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> ScheduledAction | None:
         """Return when a lifecycle rule aborts an upload, or None if no rule does."""
         rules = await self._cached_rules(bucket.name, bucket.lifecycle, call)
-        return None if rules is None else rules.upload_expiration(upload.key, upload.created_ms)
+        return None if rules is None else rules.upload_expiration(upload.key, upload.created_ms, upload.tags)
 
     async def expiration_of_new_upload(self, bucket: str, upload: Upload, call: Call) -> ScheduledAction | None:
         """Look up the bucket by name, and return when a lifecycle rule aborts the upload, or None if no rule does."""

@@ -12,7 +12,7 @@ from api.core.access.call import Call
 from api.core.data.inspection_schema import ChunkPage
 from api.core.data.pipe import pipe_from_bytes
 from api.core.data.reader import Reader
-from api.core.data.segments import object_gone_error
+from api.core.data.segments import object_gone_error, part_number_in_upload
 from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey, has_hidden_checksums
 from api.core.encryption.decryption import decrypt_part_head, inline_body_plaintext
@@ -95,6 +95,9 @@ class ObjectReads:
         """
         query = GetObject(bucket, key, with_holders, version, offset, part, length)
         found = await read(self._meta, query, call)
+        while part is not None and (stored := part_number_in_upload(found.version, part)) != query.part:
+            query = replace(query, part=stored)
+            found = await read(self._meta, query, call)
         if isinstance(found.version.body, DeleteMarker):
             raise _delete_marker_error(key, found, named=version is not None)
         return found
@@ -197,15 +200,15 @@ class ObjectReads:
     async def list_parts(
         self, found: ObjectFound, after: int, limit: int, call: Call, key: ObjectKey | None = None
     ) -> tuple[tuple[PartHead, ...], bool]:
-        """Return up to `limit` parts of an object with numbers above `after`, and whether more parts follow.
+        """Return up to `limit` parts of an object that follow its first `after` parts, and whether more parts follow.
 
-        An object that was not uploaded in parts has no parts. Raises Refused (NoSuchKey) if the object was deleted in
-        the meantime.
+        Each part has the number that it had in its upload. An object that was not uploaded in parts has no parts.
+        Raises Refused (NoSuchKey) if the object was deleted in the meantime.
         """
         body = found.version.body
         if not isinstance(body, AssembledBody):
             return (), False
-        numbers = [number for number, _ in body.parts if number > after]
+        numbers = [number for number, _ in body.parts[after:]]
         heads: list[PartHead] = []
         while len(heads) < min(limit, len(numbers)):
             some = tuple(numbers[len(heads) : min(limit, len(heads) + LIST_LIMIT_MAX)])

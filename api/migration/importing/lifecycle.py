@@ -3,7 +3,13 @@
 Only actions or entire rules are omitted, never a condition. So the copied rules delete no more than the originals.
 """
 
-from api.core.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
+from api.core.operations.lifecycle.configuration import (
+    Configuration,
+    Expiration,
+    NoncurrentExpiration,
+    Rule,
+    refuse_rules_of_minio,
+)
 from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration, write_configuration
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
@@ -94,7 +100,9 @@ def _expires_noncurrent_as_early(one: NoncurrentExpiration | None, other: Noncur
 
 
 def _parse_rule(rule: xml.Node) -> tuple[Rule, ...]:
-    return parse_configuration(xml.Node(ROOT, children=[rule])).rules
+    configuration = parse_configuration(xml.Node(ROOT, children=[rule]))
+    refuse_rules_of_minio(configuration)
+    return configuration.rules
 
 
 def _strip_rejected_actions(rule: xml.Node) -> list[str]:

@@ -132,7 +132,7 @@ def build_s3_components(
         handlers={
             **BucketHandlers(buckets, NewBucketAuthorizer(acls), regions, originals).handlers_by_operation(),
             **ListingHandlers(buckets, operations.listing, regions, authorizer).handlers_by_operation(),
-            **ConfigurationHandlers(buckets).handlers_by_operation(),
+            **ConfigurationHandlers(buckets, operations.objects).handlers_by_operation(),
             **BucketAccessHandlers(acls).handlers_by_operation(),  # replaces the generic DeleteBucketWebsite
             **NotificationHandlers(notifications).handlers_by_operation(),
             **EncryptionHandlers(buckets, operations.rewrites).handlers_by_operation(),

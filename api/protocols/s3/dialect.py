@@ -216,7 +216,7 @@ class S3Dialect:
         query = parse_query(request.query) if request.query else {}
         raw_key, like_minio = address.key, self._components.like_minio
         if like_minio:
-            request, query = normalize_minio_request(request, query)
+            request, query = normalize_minio_request(request, query, sender.signature)
         if minio_keys := self._components.minio_keys:
             if raw_key and raw_key[:1] == b"/":
                 raw_key = await resolve_key_in_path(minio_keys, request, bucket, raw_key)

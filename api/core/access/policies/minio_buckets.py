@@ -1,12 +1,14 @@
 """Adapts bucket policies that were written for MinIO to the stricter rules of S3. Does no I/O."""
 
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import Any
 
 import msgspec
 
 from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS, PARTIAL_ACTIONS
-from cluster.text import decode_json
+from api.core.access.policies.statements import ELEMENTS
+from cluster.text import decode_json, reject_repeated_fields
 lazy from api.core.access.policies.minio import Json, as_list, mark_as_minio_policy
 
 _ARN = "arn:aws:s3:::"
@@ -23,7 +25,9 @@ def adapt_minio_policy_to_s3(document: bytes, bucket: str) -> bytes | None:
         return document  # the policy parser will report what is wrong
     if not policy["Statement"]:
         return None
-    is_same = "ID" not in policy and all(adapt_minio_statement_to_s3(one, bucket) == one for one in policy["Statement"])
+    is_same = policy == decode_json(document, dict[str, Any]) and all(
+        adapt_minio_statement_to_s3(one, bucket) == one for one in policy["Statement"]
+    )
     return document if is_same else mark_as_minio_policy(policy).encode()
 
 
@@ -58,10 +62,24 @@ def _restrict_resource_to_bucket(resource: object, bucket: str) -> list[object]:
 
 
 def maybe_decode_policy(document: bytes) -> Json | None:
-    """Decode a policy that has a list of statements, or return None for any other document."""
+    """Decode a policy that has a list of statements, or return None for any other document.
+
+    As in MinIO, the names of elements may have any letter case, and an element that is null is not set.
+    """
     try:
-        policy = decode_json(document, dict[str, Any])
-        msgspec.convert(policy.get("Statement"), list[dict[str, Any]])
+        policy = _with_standard_names(decode_json(document, dict[str, Any]), ("Version", "Id", "Statement"))
+        statements = msgspec.convert(policy.get("Statement"), list[dict[str, Any]])
+        policy["Statement"] = [_with_standard_names(one, ELEMENTS) for one in statements]
+        for one in policy["Statement"]:
+            if isinstance(one.get("Principal"), dict):
+                one["Principal"] = _with_standard_names(one["Principal"], ("AWS",))
     except ValueError, msgspec.ValidationError:
         return None
     return policy
+
+
+def _with_standard_names(given: Json, known: Iterable[str]) -> Json:
+    """Raises ValueError if two names differ only in their letter case."""
+    names = {name.lower(): name for name in known}
+    found = reject_repeated_fields([(names.get(name.lower(), name), value) for name, value in given.items()])
+    return {name: value for name, value in found.items() if value is not None}

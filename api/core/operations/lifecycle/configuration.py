@@ -152,6 +152,13 @@ def parse(document: dict[str, object]) -> Configuration:
     return replace(given, rules=checked)
 
 
+def refuse_rules_of_minio(configuration: Configuration) -> None:
+    """Check that no rule removes delete markers or uploads by tag or size, which MinIO accepts and S3 does not. Raises
+    Refused (InvalidRequest) otherwise."""
+    for number, rule in enumerate(configuration.rules, 1):
+        _RuleValidator(number, rule).check_clean_up_has_only_prefix()
+
+
 class _RuleValidator:
     """Validates one lifecycle rule, with the same error codes as S3."""
 
@@ -175,6 +182,18 @@ class _RuleValidator:
         self._check_noncurrent_transitions()
         generated = blake3(msgspec.msgpack.encode((self._number, rule))).hexdigest(8)
         return replace(rule, id=rule.id or generated)
+
+    def check_clean_up_has_only_prefix(self) -> None:
+        rule, scope = self._rule, self._rule.scope
+        if rule.abort_incomplete_multipart_upload is not None:
+            action = "AbortIncompleteMultipartUpload"
+        elif rule.expiration is not None and rule.expiration.expired_object_delete_marker:
+            action = "ExpiredObjectDeleteMarker"
+        else:
+            return
+        if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
+            what = "Tags" if scope.tags else "Object Size"
+            raise self._rule_error("InvalidRequest", f"{action} cannot be specified with {what}")
 
     def _check_filter(self) -> None:
         rule, scope = self._rule, self._rule.scope
@@ -220,7 +239,6 @@ class _RuleValidator:
             self._check_positive_integer(
                 "DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation
             )
-            self._check_filter_has_only_prefix("AbortIncompleteMultipartUpload")
 
     def _validate_expiration(self, expiration: Expiration) -> Expiration:
         date, days, markers = astuple(expiration)
@@ -230,8 +248,6 @@ class _RuleValidator:
                 "MalformedXML", "Expiration needs exactly one of Days, Date and ExpiredObjectDeleteMarker"
             )
         self._check_positive_integer("Days", "Expiration", days)
-        if markers:
-            self._check_filter_has_only_prefix("ExpiredObjectDeleteMarker")
         return expiration if date is None else replace(expiration, date=self._normalize_date(date))
 
     def _validate_transition(self, transition: Transition) -> Transition:
@@ -306,12 +322,6 @@ class _RuleValidator:
         if count is not None and not 0 < count <= most:
             message = f"'{name}' for {action} action must be a positive integer of at most {most}, not {count}"
             raise self._rule_error("InvalidArgument", message)
-
-    def _check_filter_has_only_prefix(self, action: str) -> None:
-        scope = self._rule.scope
-        if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
-            what = "Tags" if scope.tags else "Object Size"
-            raise self._rule_error("InvalidRequest", f"{action} cannot be specified with {what}")
 
     def _rule_error(self, code: str, message: str) -> Refused:
         name = f" ({self._rule.id[:80]!r})" if self._rule.id else ""

@@ -6,6 +6,7 @@
 * A version only moves to a colder storage class. If several transitions are due, the coldest class wins.
 * A version smaller than 128 KiB is only moved by a rule that has a condition on the size.
 * A delete marker has no tags and no size, so only a rule without such conditions applies to it.
+* A multipart upload has the tags of its future object, and no size.
 
 Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
 """
@@ -65,8 +66,9 @@ class _CompiledRule:
 
     def matches(self, size: int | None, tags: Mapping[str, str]) -> bool:
         if size is None:
-            return not (self.tags or self.above or self.below)
-        fits = (self.above is None or size > self.above) and (self.below is None or size < self.below)
+            fits = not (self.above or self.below)
+        else:
+            fits = (self.above is None or size > self.above) and (self.below is None or size < self.below)
         return fits and self.tags.items() <= tags.items()
 
 
@@ -167,11 +169,11 @@ class Rules:
             if rule.days or rule.markers
         )
 
-    def upload_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
+    def upload_expiration(self, key: str, created_ms: int, tags: Mapping[str, str]) -> ScheduledAction | None:
         """Return when a multipart upload is aborted, or None if no rule aborts it."""
         return _earliest_action(
             ScheduledAction(self._due_time_after_days(created_ms, rule.upload_days), rule.id, {})
-            for rule in self._matching_rules(key, None, {})
+            for rule in self._matching_rules(key, None, tags)
             if rule.upload_days
         )
 

@@ -201,7 +201,7 @@ class _LifecycleScanStep:
         page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left_in_step))
         for upload in page.uploads:
             at.key, at.upload_id = upload.key, upload.upload_id
-            scheduled = self._rules.upload_expiration(upload.key, self._age_start_ms(upload.created_ms))
+            scheduled = self._rules.upload_expiration(upload.key, self._age_start_ms(upload.created_ms), upload.tags)
             if scheduled is not None and scheduled.due_ms <= self._passed_ms:
                 self._due.append(
                     DueAction(Expiry("upload", at.key, scheduled.due_ms, upload_id=at.upload_id), scheduled.rule_id)

@@ -26,6 +26,7 @@ from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.decision import decide
 from api.core.access.policies.document import Policy, parse
 from api.core.access.policies.json_text import TEXT_BYTES_MAX
+from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
 from api.core.access.policies.public_access import blocks_acl, blocks_policy
 from api.core.access.principal import Context
 from api.core.operations.buckets import Buckets
@@ -102,6 +103,11 @@ class BucketAccess:
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> None:
         """Replace a bucket's policy. Raises the errors of `check_policy`."""
+        if self.buckets.like_minio:
+            if (adapted := adapt_minio_policy_to_s3(document, bucket)) is None:
+                await self.delete_policy(bucket, call)
+                return
+            document = adapted
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
         stored = encode_stored_policy(_policy_document_to_store(document, policy).decode(), policy.incarnations)
         await self.buckets.set_setting(bucket, BUCKET_POLICY, stored.encode(), call)

@@ -10,9 +10,11 @@ from importlib import import_module
 from pkgutil import iter_modules
 
 from api.core.operations.buckets import Buckets
+from api.core.operations.objects import Objects
 from api.protocols.s3 import settings
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.lookup import find_version
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
@@ -26,6 +28,7 @@ class ConfigurationHandlers:
     """Handlers for the supported bucket settings, and for the S3 configurations that are always reported as unset."""
 
     buckets: Buckets
+    objects: Objects
 
     def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name. Each bucket setting handles the operations that have its
@@ -55,17 +58,20 @@ class ConfigurationHandlers:
         return xml_response(setting.write(value))
 
     async def report_not_configured(self, request: S3Request) -> Response:
-        """Handle a request for an unsupported bucket configuration by reporting it as unset. Deleting it succeeds.
+        """Handle a request for an unsupported configuration by reporting it as unset. Deleting it succeeds.
 
-        Raises Refused (NoSuchBucket, or S3's error for the missing configuration).
+        Raises Refused (NoSuchBucket, NoSuchKey, or S3's error for the missing configuration).
         """
-        await self.buckets.find(request.bucket, request.call)
-        operation = request.operation
+        operation, names = request.operation, {}
+        if operation.target == "object":
+            await find_version(self.objects, request)
+            names = {"Bucket": request.bucket, "Key": xml.replace_invalid_characters(request.key)}
+        else:
+            await self.buckets.find(request.bucket, request.call)
         if operation.method == "DELETE":
             return no_content_response()
         if operation.none in operation.errors:
-            what = operation.name.removeprefix("Get")
-            detail = {"bucket": request.bucket}
-            raise Refused(operation.none, f"The bucket {request.bucket!r} has no {what}", detail=detail)
-        elements = [xml.boolean_element("IsTruncated", value=False)] if operation.name.startswith("List") else []
+            message = f"The {operation.target} has no {operation.name.removeprefix('Get')}"
+            raise Refused(operation.none, message, detail={"bucket": request.bucket})
+        elements = [xml.element(*one) for one in (*operation.defaults, *names.items())]
         return xml_response(xml.document(operation.none, elements))

@@ -3,8 +3,9 @@ common headers. Does no I/O.
 
 The stored metadata consists of the content headers, `x-amz-meta-*` and the redirect location. `aws-chunked` is removed
 from Content-Encoding, because it describes the transfer, not the object. User metadata can be any UTF-8 text. Responses
-return non-ASCII text as a single encoded word (RFC 2047), which every client can parse. Text that the client has
-encoded itself is returned unchanged. Source: S3, 'Working with object metadata'.
+return non-ASCII text as a single encoded word (RFC 2047), which every client can parse. A request may send such a word
+back, and it then counts as the text. Text that the client has encoded itself is returned unchanged. Source: S3,
+'Working with object metadata'.
 """
 
 import base64
@@ -90,8 +91,9 @@ def _parse_user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str
             name = header[len(METADATA) :]
             if _NAME.fullmatch(name) is None:
                 raise Refused("InvalidArgument", f"{header[:80]!r} is not a valid name for user metadata")
-            metadata[name] = _validate_header_value(header, value)
-            size += len(name) + len(value.encode())
+            text = _decode_rfc2047(value) if value.startswith("=?") else value
+            metadata[name] = _validate_header_value(header, text)
+            size += len(name) + len(text.encode())
     most = limits.user_metadata_bytes_max
     if size > most:
         raise Refused(
@@ -139,6 +141,15 @@ def object_headers(version: Version) -> list[tuple[str, str]]:
 
 def _encode_rfc2047(value: str) -> str:
     return value if value.isascii() else f"=?UTF-8?B?{base64.b64encode(value.encode()).decode()}?="
+
+
+def _decode_rfc2047(value: str) -> str:
+    """Return the text for which a response has exactly this value, or the value itself if there is no such text."""
+    try:
+        text = base64.b64decode(value.removeprefix("=?UTF-8?B?").removesuffix("?=")).decode()
+    except ValueError:
+        return value
+    return text if _encode_rfc2047(text) == value and text == text.strip(" \t") and not _CONTROL.search(text) else value
 
 
 def apply_response_overrides(

@@ -11,6 +11,9 @@ The data of the file is passed on as slices of the input. The result does not de
 import re
 from dataclasses import dataclass
 from typing import Literal
+lazy from email.errors import HeaderParseError
+lazy from email.header import decode_header
+lazy from email.utils import decode_params, unquote
 
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
@@ -34,6 +37,7 @@ _BOUNDARY = re.compile(r"[0-9A-Za-z'()+_,./:=? -]{0,69}[0-9A-Za-z'()+_,./:=?-]")
 _PARAMETER = re.compile(r';[ \t]*([!#$%&\'*+.^_`|~0-9A-Za-z-]+)[ \t]*=[ \t]*(?:"((?:[^"\\]|\\.)*)"|([^ \t;"]*))[ \t]*')
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+_ENCODED_WORDS = re.compile(r"(?:=\?[\w-]+\?[BbQq]\?[!->@-~]*\?=[ \t]*)+", re.ASCII)
 _PLAIN_ENCODINGS = frozenset({"7bit", "8bit", "binary"})
 
 
@@ -198,14 +202,14 @@ class FormParser:
 
     def _begin_part(self, head: bytes, events: list[Event]) -> None:
         """Parse the headers of a new part, and prepare to read its content."""
-        name, filename = _parse_part_headers(head.partition(b"\r\n")[2])
+        name, parameters = _parse_part_headers(head.partition(b"\r\n")[2])
         self._state = "content"
         if name == FILE:
             if self._file_seen:
                 raise _wrong_file_count_error(2)
             self._file_seen = True
             self._part = "file"
-            events.append(FileBegan(re.split(r"[/\\]", filename)[-1]))
+            events.append(FileBegan(re.split(r"[/\\]", _decode_filename(parameters))[-1]))
         elif self._file_seen:
             self._part = "other"
         else:
@@ -233,8 +237,8 @@ class FormParser:
         )
 
 
-def _parse_part_headers(lines: bytes) -> tuple[str, str]:
-    """Parse the headers of a part, and return its field name in lower case and its filename."""
+def _parse_part_headers(lines: bytes) -> tuple[str, dict[str, str]]:
+    """Parse the headers of a part. Return its field name in lower case, and the parameters of its disposition."""
     headers: dict[str, str] = {}
     for line in lines.split(b"\r\n"):
         name, colon, value = line.partition(b":")
@@ -249,7 +253,36 @@ def _parse_part_headers(lines: bytes) -> tuple[str, str]:
     kind, parameters = _parse_header_value(headers.get("content-disposition", ""))
     if kind != "form-data" or not parameters.get("name"):
         raise _malformed_form_error('a part has no header Content-Disposition: form-data; name="NAME"')
-    return parameters["name"].lower(), parameters.get("filename", "")
+    return parameters["name"].lower(), parameters
+
+
+def _decode_filename(parameters: dict[str, str]) -> str:
+    """Return the name of a file, from the parameters of its Content-Disposition header.
+
+    `filename*` (RFC 2231) takes precedence over `filename`. In `filename`, .NET sends encoded words (RFC 2047), and
+    browsers write a quotation mark as `%22` (HTML, 'Multipart form data'). Raises Refused if the name cannot be
+    decoded, because a guessed name could overwrite another upload.
+    """
+    extended = [(name, value) for name, value in parameters.items() if name.startswith("filename*")]
+    plain = parameters.get("filename", "")
+    try:
+        name = _decode_extended_parameter(extended) if extended else ""
+        if not name and _ENCODED_WORDS.fullmatch(plain):
+            name = "".join(word.decode(charset) for word, charset in decode_header(plain))
+        name.encode()  # UTF-7 can produce a lone surrogate
+    except ValueError, LookupError, TypeError, HeaderParseError:
+        shown = extended[0][1] if extended else plain
+        raise _malformed_form_error(f"the encoded file name {shown[:120]!r} cannot be decoded") from None
+    return name or plain.replace("%22", '"')
+
+
+def _decode_extended_parameter(pieces: list[tuple[str, str]]) -> str:
+    match decode_params([("form-data", ""), *pieces])[1:]:
+        case [("filename", (charset, _, text))]:
+            return unquote(text).encode("latin-1").decode(charset or "utf-8")
+        case [("filename", str(text))]:
+            return unquote(text)
+    raise ValueError("the pieces do not form one parameter")
 
 
 def _parse_header_value(value: str) -> tuple[str, dict[str, str]]:

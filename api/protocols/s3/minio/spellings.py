@@ -7,11 +7,14 @@ from urllib.parse import quote
 
 from api.core.encryption.headers import SSE
 from api.protocols.s3.formats import copy_source
+from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA
 from api.protocols.s3.formats.locks import MODE
 from api.protocols.s3.protocol.checksums import HEADERS
 from api.protocols.s3.protocol.minio_values import normalize_etag, normalize_number
+from api.protocols.s3.protocol.request import Signature
 from api.protocols.s3.protocol.routing import is_application_parameter
 from api.runtime.http.messages import Request
+from api.runtime.http.storage_classes import STORAGE_CLASS
 from api.runtime.http.tags import OBJECT_TAGS_MAX
 from api.runtime.http.version_ids import selector_version_id
 from cluster.errors import Refused, TrilithError
@@ -22,15 +25,24 @@ _NUMBERS = _LIMITS | {"partNumber", "part-number-marker"}
 _REWRITTEN = _NUMBERS | {"encoding-type"}
 _UNSET_IF_EMPTY = _LIMITS | {"encoding-type", "versionId", "part-number-marker", "list-type"}
 
+_PROPERTIES = frozenset({"content-type", *CONTENT_HEADERS, "x-amz-tagging", STORAGE_CLASS})
+
 _SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
 _CHECKSUMS = frozenset({"x-amz-trailer", *HEADERS.values()})
 
 
-def normalize_minio_request(request: Request, query: dict[str, str]) -> tuple[Request, dict[str, str]]:
+def normalize_minio_request(
+    request: Request, query: dict[str, str], signature: Signature | None
+) -> tuple[Request, dict[str, str]]:
     """Return the request and its query parameters in the form that an Amazon S3 client would send.
 
     Raises the errors of `parse_copy_source` for an invalid copy source.
     """
+    # MinIO's SDKs put the properties of an object into the query. Signature Version 2 does not cover the query.
+    if query and request.method in ("PUT", "POST") and (signature is None or signature.version != "AWS"):
+        given = {name.lower(): value.strip(" ") for name, value in query.items() if value}
+        if found := {name: value for name, value in given.items() if name in _PROPERTIES or name.startswith(METADATA)}:
+            request = replace(request, headers=found | dict(request.headers))
     if names := request.headers.keys() & _HEADER_NORMALIZERS.keys():
         request = replace(request, headers=_normalize_headers(request, names))
     if _SDK_ALGORITHM in request.headers and request.headers.keys().isdisjoint(_CHECKSUMS):

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Mapping
+from copy import replace
 from dataclasses import dataclass
 
 from api.core.data.segments import parts_count
@@ -58,7 +59,8 @@ class AttributesHandler:
             elements.append(xml.group("Checksum", checksum))
         if "ObjectParts" in selected and count is not None:
             heads, more = await self.objects.list_parts(found, after, limit, request.call, unlocked.key)
-            parts = part_elements(heads, after, limit, with_etag=False, more=more)
+            numbered = [replace(head, number=number) for number, head in enumerate(heads, after + 1)]
+            parts = part_elements(numbered, after, limit, with_etag=False, more=more)
             elements.append(xml.group("ObjectParts", xml.element("PartsCount", count), *parts))
         if "StorageClass" in selected:
             elements.append(xml.element("StorageClass", storage_class_name(version)))

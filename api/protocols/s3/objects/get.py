@@ -207,8 +207,7 @@ def _checksum_headers(unlocked: UnlockedVersion, part: int | None, span: Span | 
     found, version = unlocked.found, unlocked.found.version
     count = parts_count(version)
     if part is not None and count is not None:
-        head = next((decrypt_part_head(each, unlocked.key) for each in found.parts if each.head.number == part), None)
-        headers = [] if head is None else checksum_headers(head.checksums, with_type=False)
+        headers = checksum_headers(decrypt_part_head(found.parts[0], unlocked.key).checksums, with_type=False)
         object_checksum = primary_checksum(version.checksums)
         return [*headers, ("x-amz-checksum-type", object_checksum[1].type)] if headers and object_checksum else headers
     if span is None or span == (0, version.size):

@@ -123,7 +123,8 @@ class FormUploadHandler:
             condition=NO_CONDITION,
             call=call,
         )
-        response = _build_success_response(written, fields, object_url(request, self.domains, bucket, key))
+        url = object_url(request, self.domains, bucket, key, like_minio=self.new_objects.like_minio)
+        response = _build_success_response(written, fields, url)
         expires = expiration_headers(await self.lifecycles.expiration_of_written_version(written, call))
         return replace(response, headers=(*response.headers, *expires))
 

@@ -115,7 +115,7 @@ class UploadHandlers:
             )
         except Refused as error:
             raise translate_if_match_error(error, request.key) from None
-        url = object_url(request.request, self.domains, request.bucket, request.key)
+        url = object_url(request.request, self.domains, request.bucket, request.key, like_minio=request.like_minio)
         # MinIO's SDK for Java fails to read the ETag if the result has a checksum that the SDK did not request.
         shows_checksum = not request.like_minio or checksum is not None or any(part.checksums for part in parts)
         elements = [

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import get_args
 
 from api.core.access.policies.acl import canned_acl
-from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
 from api.protocols.s3.formats.acl import write_acl
@@ -71,10 +70,7 @@ class BucketAccessHandlers:
 
     async def set_policy(self, request: S3Request) -> Response:
         """Handle PutBucketPolicy: replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
-        sent = await read_body(request, bytes_max=POLICY_BODY_BYTES_MAX)
-        document = adapt_minio_policy_to_s3(sent, request.bucket) if request.like_minio else sent
-        if document is None:
-            return await self.delete_policy(request)
+        document = await read_body(request, bytes_max=POLICY_BODY_BYTES_MAX)
         confirmed = request.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
         await self.acls.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
         return no_content_response()

@@ -83,12 +83,16 @@ def host_name(host: str) -> str:
     return (name if colon and (port.isdigit() or not port) else host).lower().removesuffix(".")
 
 
-def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str) -> str:
-    """Return the URL of an object in the same addressing style as the request. Slashes in the key are encoded too, as
-    in S3's upload responses."""
+def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str, *, like_minio: bool) -> str:
+    """Return the URL of an object in the same addressing style as the request.
+
+    S3's upload responses encode the slashes of the key, and MinIO's do not. They are always encoded in a key such as
+    `a/../b`, which clients would resolve to another key.
+    """
     host = request.headers.get("host", "")
     folder = "" if bucket_of_host(host, domains) is not None else f"/{quote(bucket)}"
-    return f"{client_url_scheme(request)}://{host}{folder}/{quote(key, safe='')}"
+    keeps_slashes = like_minio and {".", ".."}.isdisjoint(key.split("/"))
+    return f"{client_url_scheme(request)}://{host}{folder}/{quote(key, safe='/' if keeps_slashes else '')}"
 
 
 def client_url_scheme(request: Request) -> str:

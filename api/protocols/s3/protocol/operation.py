@@ -16,7 +16,7 @@ class Operation:
     as `list-type=2`). `parameters` are the optional query parameters. `understood` are the headers that the operation
     acts on besides those common to all requests, including `headers`; a final `*` matches any suffix. `errors` are the
     error codes that S3 documents for the operation. `none` is the response to a GET of an unsupported configuration:
-    either one of `errors`, or the root element of an empty document.
+    either one of `errors`, or the root element of a document whose only elements are the `defaults`.
     """
 
     name: str
@@ -30,6 +30,7 @@ class Operation:
     errors: tuple[str, ...] = ()
     support: Support = "full"
     none: str = ""
+    defaults: tuple[tuple[str, str], ...] = ()
 
     @property
     def specificity(self) -> int:

@@ -28,7 +28,7 @@ _WITHOUT_QUERY = {
 def _subresource_parameters(*, served: bool) -> frozenset[str]:
     """Return the query parameters that select an implemented (`served`) or unimplemented operation. `id` is excluded,
     because it selects a configuration and not an operation."""
-    found = [operation for operation in OPERATIONS if (operation.support != "not implemented") == served]
+    found = [operation for operation in OPERATIONS if (operation.support == "full") == served]
     return frozenset(name for operation in found for name in operation.query) - {"id"}
 
 

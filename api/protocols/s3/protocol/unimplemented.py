@@ -1,43 +1,45 @@
 """Table of the S3 operations that are not implemented yet.
 
-A bucket cannot have a configuration that is not supported, so GET returns S3's error for a missing one, and DELETE
-succeeds without doing anything. All other operations are refused with NotImplemented.
+A bucket or an object cannot have a configuration that is not supported, so a GET returns what S3 returns for a missing
+one. The DELETE of a configuration with an id succeeds without doing anything. All other operations are refused with
+NotImplemented.
 """
 
 from api.protocols.s3.protocol.operation import Operation, Target
 
 
-def _unsupported_configuration(
-    noun: str, query: str, *, error: str = "", document: str = "", delete: str | None = None, listed: str = ""
-) -> list[Operation]:
-    """Return the operations for a bucket configuration that is not supported.
-
-    GET returns the error code `error`, or an empty document with the root `document`. `delete` is the name of the
-    DELETE operation if that is not `Delete{noun}`, or "" if there is none. For configurations that have an `id`,
-    `listed` is the root of the empty document that `List{noun}s` (a GET without an id) returns.
-    """
-    which = ("id",) if listed else ()
-    found = [
-        _not_configured_operation(
-            f"Get{noun}", "GET", query, *which, none=error or document, errors=(error,) if error else ()
-        ),
-        Operation(f"Put{noun}", "PUT", "bucket", (query,), parameters=which, support="not implemented"),
+def _configurations_with_ids(noun: str, query: str, listed: str) -> list[Operation]:
+    """Return the operations for an unsupported kind of bucket configuration that has an `id`. `listed` is the root of
+    the empty document that a GET without an id returns."""
+    missing = "NoSuchConfiguration"
+    return [
+        _unset(f"Get{noun}", query, "id", none=missing, errors=(missing,)),
+        Operation(f"Put{noun}", "PUT", "bucket", (query,), parameters=("id",), support="not implemented"),
+        _unset(f"Delete{noun}", query, method="DELETE", parameters=("id",)),
+        _unset(f"List{noun}s", query, none=listed, parameters=("continuation-token",), IsTruncated="false"),
     ]
-    if delete != "":
-        found.append(_not_configured_operation(delete or f"Delete{noun}", "DELETE", query, parameters=which))
-    if listed:
-        found.append(
-            _not_configured_operation(f"List{noun}s", "GET", query, none=listed, parameters=("continuation-token",))
-        )
-    return found
 
 
-def _not_configured_operation(
-    name: str, method: str, *query: str, none: str = "", parameters: tuple[str, ...] = (), errors: tuple[str, ...] = ()
+def _unset(
+    name: str,
+    *query: str,
+    method: str = "GET",
+    target: Target = "bucket",
+    none: str = "",
+    parameters: tuple[str, ...] = (),
+    errors: tuple[str, ...] = (),
+    **defaults: str,
 ) -> Operation:
-    errors = ("NoSuchBucket", *errors)
     return Operation(
-        name, method, "bucket", query, (), (), parameters, errors=errors, support="none configured", none=none
+        name,
+        method,
+        target,
+        query,
+        parameters=parameters,
+        errors=("NoSuchBucket", *errors),
+        support="none configured",
+        none=none,
+        defaults=tuple(defaults.items()),
     )
 
 
@@ -45,36 +47,37 @@ def _not_implemented_operation(name: str, method: str, target: Target, *query: s
     return Operation(name, method, target, query, support="not implemented")
 
 
+_NO_METADATA, _NO_METADATA_TABLE = "MetadataConfigurationNotFound", "MetadataTableConfigurationNotFound"
+
 UNIMPLEMENTED: tuple[Operation, ...] = (
     # ---- bucket configurations
-    *_unsupported_configuration("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
-    *_unsupported_configuration(
-        "BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""
-    ),
-    *_unsupported_configuration(
-        "BucketAnalyticsConfiguration",
-        "analytics",
-        error="NoSuchConfiguration",
-        listed="ListBucketAnalyticsConfigurationResult",
-    ),
-    *_unsupported_configuration(
+    _unset("GetBucketLogging", "logging", none="BucketLoggingStatus"),
+    _not_implemented_operation("PutBucketLogging", "PUT", "bucket", "logging"),
+    _unset("GetBucketAccelerateConfiguration", "accelerate", none="AccelerateConfiguration"),
+    _not_implemented_operation("PutBucketAccelerateConfiguration", "PUT", "bucket", "accelerate"),
+    *_configurations_with_ids("BucketAnalyticsConfiguration", "analytics", "ListBucketAnalyticsConfigurationResult"),
+    *_configurations_with_ids(
         "BucketIntelligentTieringConfiguration",
         "intelligent-tiering",
-        error="NoSuchConfiguration",
-        listed="ListBucketIntelligentTieringConfigurationsOutput",
+        "ListBucketIntelligentTieringConfigurationsOutput",
     ),
-    *_unsupported_configuration(
-        "BucketMetricsConfiguration", "metrics", error="NoSuchConfiguration", listed="ListMetricsConfigurationsResult"
+    *_configurations_with_ids("BucketMetricsConfiguration", "metrics", "ListMetricsConfigurationsResult"),
+    _unset(
+        "GetBucketDefaultStorageClass",
+        "default-storage-class",
+        none="DefaultStorageClassConfiguration",
+        DefaultStorageClass="STANDARD",
     ),
-    _not_implemented_operation("GetBucketDefaultStorageClass", "GET", "bucket", "default-storage-class"),
     _not_implemented_operation("PutBucketDefaultStorageClass", "PUT", "bucket", "default-storage-class"),
-    _not_implemented_operation("GetBucketAbac", "GET", "bucket", "abac"),
+    _unset("GetBucketAbac", "abac", none="AbacStatus", Status="Disabled"),
     _not_implemented_operation("PutBucketAbac", "PUT", "bucket", "abac"),
     _not_implemented_operation("CreateBucketMetadataConfiguration", "POST", "bucket", "metadataConfiguration"),
-    _not_implemented_operation("GetBucketMetadataConfiguration", "GET", "bucket", "metadataConfiguration"),
+    _unset("GetBucketMetadataConfiguration", "metadataConfiguration", none=_NO_METADATA, errors=(_NO_METADATA,)),
     _not_implemented_operation("DeleteBucketMetadataConfiguration", "DELETE", "bucket", "metadataConfiguration"),
     _not_implemented_operation("CreateBucketMetadataTableConfiguration", "POST", "bucket", "metadataTable"),
-    _not_implemented_operation("GetBucketMetadataTableConfiguration", "GET", "bucket", "metadataTable"),
+    _unset(
+        "GetBucketMetadataTableConfiguration", "metadataTable", none=_NO_METADATA_TABLE, errors=(_NO_METADATA_TABLE,)
+    ),
     _not_implemented_operation("DeleteBucketMetadataTableConfiguration", "DELETE", "bucket", "metadataTable"),
     _not_implemented_operation(
         "UpdateBucketMetadataAnnotationTableConfiguration", "PUT", "bucket", "metadataAnnotationTable"
@@ -87,8 +90,25 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     ),
     # ---- other operations
     _not_implemented_operation("CreateSession", "GET", "bucket", "session"),
-    _not_implemented_operation("GetObjectAnnotation", "GET", "object", "annotation", "annotationName"),
-    _not_implemented_operation("ListObjectAnnotations", "GET", "object", "annotation"),
+    _unset(
+        "GetObjectAnnotation",
+        "annotation",
+        "annotationName",
+        target="object",
+        none="NoSuchAnnotation",
+        parameters=("versionId",),
+        errors=("NoSuchKey", "NoSuchAnnotation"),
+    ),
+    _unset(
+        "ListObjectAnnotations",
+        "annotation",
+        target="object",
+        none="ListObjectAnnotationsOutput",
+        parameters=("versionId", "annotation-prefix", "max-annotation-results", "continuation-token"),
+        errors=("NoSuchKey",),
+        Annotations="",
+        AnnotationCount="0",
+    ),
     _not_implemented_operation("PutObjectAnnotation", "PUT", "object", "annotation"),
     _not_implemented_operation("DeleteObjectAnnotation", "DELETE", "object", "annotation"),
     _not_implemented_operation("GetObjectTorrent", "GET", "object", "torrent"),

@@ -92,7 +92,7 @@ class Dialect:
             ).handlers_by_operation(),
             **BucketAccessHandlers(acls).handlers_by_operation(),
             **ListingHandlers(buckets, listing, regions, acls.access.authorizer).handlers_by_operation(),
-            **ConfigurationHandlers(buckets).handlers_by_operation(),
+            **ConfigurationHandlers(buckets, None).handlers_by_operation(),
         }
         parts = S3Components(
             self._authentication,

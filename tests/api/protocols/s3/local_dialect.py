@@ -54,7 +54,7 @@ class Caller:
             ).handlers_by_operation(),
             **BucketAccessHandlers(acls).handlers_by_operation(),
             **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).handlers_by_operation(),
-            **ConfigurationHandlers(buckets).handlers_by_operation(),
+            **ConfigurationHandlers(buckets, operations.objects).handlers_by_operation(),
             **LifecycleHandlers(operations.lifecycles).handlers_by_operation(),
             **build_object_handlers(operations, NewObjectAuthorizer(acls), limits, answers, DOMAINS),
         }

@@ -43,7 +43,7 @@ async def test_parameters_that_s3_ignores_are_ignored(query: str) -> None:
 @pytest.mark.parametrize(
     ("query", "status"),
     [
-        ("default-storage-class", 501),
+        ("metadataInventoryTable", 501),
         ("v=1", 200),
         ("1712345678", 200),
         ("fetch-owner", 200),

@@ -6,7 +6,7 @@ from api.protocols.s3.protocol.errors import STATUS
 from api.protocols.s3.protocol.operations import OPERATIONS, Operation
 from tests.api.protocols.s3.dialect_client import MemoryDialect
 
-NONE = [operation for operation in OPERATIONS if operation.support == "none configured"]
+NONE = [one for one in OPERATIONS if one.support == "none configured" and one.target == "bucket"]
 REFUSED = [operation for operation in OPERATIONS if operation.support == "not implemented"]
 
 

@@ -71,15 +71,12 @@ INVALID = {
         document("<Filter><Prefix>a</Prefix><Prefix>b</Prefix></Filter>" + ON + DAYS),
         document(f"<Filter><Prefix>a</Prefix>{TAG}</Filter>" + ON + DAYS),
         document(f"<Filter><And><Tags>{TAG}</Tags></And></Filter>" + ON + DAYS),
-        document(ALL + ON + "<Expiration/>"),
         document(ALL + ON + DAYS.replace("30", "soon")),
         document(ALL + ON + DAYS.replace("30", "9" * 30)),
         document(ALL + ON + "<Expiration><Days>1</Days><Date>2030-01-01T00:00:00Z</Date></Expiration>"),
         document(ALL + ON + MARKERS.replace("<Expiration>", "<Expiration><Days>1</Days>")),
-        document(ALL + ON + noncurrent()),
         *(document(ALL + ON + move(to)) for to in ("STANDARD", "COLD", "")),
         *(document(ALL + ON + move(when=when)) for when in ("", DATE + "<Days>1</Days>")),
-        document(ALL + ON + "<Transition/>"),
         document(ALL + ON + xml.group("NoncurrentVersionTransition", "<NoncurrentDays>1</NoncurrentDays>")),
     ),
     "InvalidArgument": (
@@ -98,6 +95,7 @@ INVALID = {
     ),
     "InvalidRequest": (
         document(ALL + ON),
+        *(document(f"{ALL}{ON}<{name}/>") for name in ("Expiration", "Transition", "NoncurrentVersionExpiration")),
         document(ALL + ON + DAYS + move() * 2),
         document(ALL + ON + DAYS + move(when=DATE)),
         document(f"<Filter>{TAG}</Filter>" + ON + ABORT),

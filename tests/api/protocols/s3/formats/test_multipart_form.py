@@ -105,7 +105,7 @@ def test_boundaries_can_end_in_blanks_and_parts_can_have_other_headers() -> None
         ("dir/sub/a.txt", "a.txt"),
         ("C:\\dir\\a.txt", "a.txt"),
         ('a \\"b\\".txt', 'a "b".txt'),
-        ("a%22b.txt", "a%22b.txt"),
+        ("a%22b.txt", 'a"b.txt'),
         ("a;b=c.txt", "a;b=c.txt"),
         ("é.txt", "é.txt"),
         ("dir/", ""),
@@ -307,3 +307,46 @@ def test_an_invalid_boundary_is_refused(content_type: str) -> None:
 def test_other_content_types_are_not_forms() -> None:
     assert not is_multipart_form("multipart/form-data-x; boundary=a")
     assert not is_multipart_form("application/x-www-form-urlencoded")
+
+
+def form_with_file(parameters):
+    return form(
+        f"\r\n--{BOUNDARY.decode()}\r\nContent-Disposition: form-data; name=file; {parameters}\r\n\r\nx".encode()
+    )
+
+
+@pytest.mark.parametrize(
+    ("parameters", "name"),
+    [
+        ("filename=\"=?utf-8?B?TcOkcnoucGRm?=\"; filename*=utf-8''M%C3%A4rz.pdf", "März.pdf"),
+        ("filename*=UTF-8'de'M%C3%A4rz.pdf; filename=M_rz.pdf", "März.pdf"),
+        ("filename*=\"iso-8859-1''M%E4rz.pdf\"", "März.pdf"),
+        ("filename*1=z.pdf; filename*0*=utf-8''M%C3%A4r", "März.pdf"),
+        ("filename*0=long; filename*1=er.pdf", "longer.pdf"),
+        ("filename*=utf-8''..%2F%5Ca%22%5C%3Cb%3E", "<b>"),
+        ("filename*=utf-8''; filename=a.txt", "a.txt"),
+        ('filename="=?utf-8?B?TcOkcnoucGRm?="', "März.pdf"),
+        ('filename="=?ISO-8859-1?Q?M=E4rz_?= =?utf-8?b?Mi5wZGY=?="', "März 2.pdf"),
+        ('filename="März %22neu%22 100%25.pdf"', 'März "neu" 100%25.pdf'),
+        ('filename="a=?b?c?d?=.txt"', "a=?b?c?d?=.txt"),
+    ],
+)
+def test_the_name_of_a_file_is_decoded(parameters, name):
+    assert read(form_with_file(parameters))[0] == FileBegan(name)
+
+
+@pytest.mark.parametrize(
+    "parameters",
+    [
+        "filename*=utf-8''M%E4rz",
+        "filename*=unknown''a",
+        "filename*=hex''61",
+        "filename*=utf-7''%2B2AA-",
+        "filename*x=a",
+        'filename="=?utf-8?B?5A==?="',
+        'filename="=?utf-8?B?T?="',
+    ],
+)
+def test_a_name_that_cannot_be_decoded_is_refused(parameters):
+    with pytest.raises(Refused, match="file name"):
+        read(form_with_file(parameters))

@@ -1,5 +1,6 @@
 """Requests as scripts and old SDKs write them: which ones every cluster accepts, and which need `s3.like_minio`."""
 
+import json
 from base64 import b64encode
 from hashlib import sha256
 
@@ -9,6 +10,7 @@ from api.operator.minio.config.variables import MinioVariables
 from api.runtime.server.http1 import header_lines
 from cluster.config import S3Config
 from cluster.limits import Limits
+from tests.api.protocols.s3 import browser_forms
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.minio.boxes import LOCKING, VERSIONING, box, keys
 from tests.api.protocols.s3.permissions.users import root_of
@@ -119,3 +121,47 @@ async def test_a_put_above_the_limit_is_stored_in_parts_once_and_whole():
             assert (found.body, found.headers["etag"][-3:]) == (data, '-3"')
         assert (found.headers["x-amz-meta-a"], await keys(root)) == ("b", ["a", "b", "c"])
         assert (await root("GET", "/box?uploads")).tree.find("Upload") is None
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+async def test_the_location_of_an_upload_has_slashes_only_like_minio(like_minio):
+    expected = "/box/videos/7/a%20b" if like_minio else "/box/videos%2F7%2Fa%20b"
+    async with box(like_minio=like_minio) as root:
+        assert (await complete(root, "/box/videos/7/a%20b")).tree.value("Location").endswith(expected)
+        for key, end in (("videos/7/a b", expected), ("a/../b", "/box/a%2F..%2Fb")):
+            form = browser_forms.body(browser_forms.signed("box", {"key": key}), b"x")
+            headers = {"content-type": browser_forms.CONTENT_TYPE}
+            posted = await root.cluster.call("POST", "/box", body=form, headers=headers, key=None)
+            assert posted.headers["location"].endswith(end)
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+async def test_properties_in_the_query_of_an_upload_are_stored_only_like_minio(like_minio):
+    query = {"Content-Type": "image/png", "cache-control": "no-store"}
+    async with box(like_minio=like_minio) as root:
+        link = root.presign("PUT", "/box/a", query)
+        for headers, kind in (({}, "image/png"), ({"content-type": "image/gif"}, "image/gif")):
+            assert (await root.cluster.call("PUT", link, body=b"x", headers=headers, key=None)).status == 200
+            stored = (await root("HEAD", "/box/a")).headers
+            assert stored["content-type"] == (kind if like_minio or headers else "binary/octet-stream")
+            assert ("cache-control" in stored) == like_minio
+        assert code(await root("PUT", "/box/b?x-amz-meta-note=hello")) == ""
+        assert ("x-amz-meta-note" in (await root("HEAD", "/box/b")).headers) == like_minio
+        injected = await root("PUT", "/box/b?cache-control=a%0D%0Ab%3A1")
+        assert code(injected) == ("InvalidArgument" if like_minio else "")
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+async def test_the_letter_case_of_policy_elements_is_free_only_like_minio(like_minio):
+    read = {"effect": "Allow", "principal": {"aws": ["*"]}, "ACTION": "s3:GetObject", "resource": "arn:aws:s3:::box/*"}
+    never = {"condition": {"IpAddress": {"aws:SourceIp": "192.0.2.1"}}}
+    async with box("a", like_minio=like_minio) as root:
+        for statement, is_accepted, is_public in (
+            (read | {"sid": None, "condition": None}, like_minio, like_minio),
+            (read | never, like_minio, False),
+            (read | {"Effect": "Deny"}, False, False),
+            (read | {"conditon": never["condition"]}, False, False),
+        ):
+            policy = json.dumps({"version": "2012-10-17", "statement": [statement]}).encode()
+            assert code(await root("PUT", "/box?policy", policy)) == ("" if is_accepted else "MalformedPolicy")
+            assert (await root.cluster.call("GET", "/box/a", key=None)).status == (200 if is_public else 403)

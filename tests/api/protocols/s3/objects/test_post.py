@@ -461,12 +461,14 @@ def test_the_url_of_an_object_has_the_style_of_the_request() -> None:
         ("bucket.s3.localhost:9000", "http://bucket.s3.localhost:9000/a%2Fb%20c"),
         ("bucket.s3.example", "http://bucket.s3.example/a%2Fb%20c"),
     ):
-        assert object_url(request_with({"host": host}), domains, "bucket", "a/b c") == url
+        assert object_url(request_with({"host": host}), domains, "bucket", "a/b c", like_minio=False) == url
 
 
 @pytest.mark.parametrize(
     ("proto", "scheme"), [("https", "https"), ("HTTPS, http", "https"), ("http", "http"), ("javascript", "http")]
 )
 def test_the_url_of_an_object_has_the_scheme_of_the_proxy(proto: str, scheme: str) -> None:
-    url = object_url(request_with({"host": "s3.example", "x-forwarded-proto": proto}), (), "bucket", "k")
+    url = object_url(
+        request_with({"host": "s3.example", "x-forwarded-proto": proto}), (), "bucket", "k", like_minio=False
+    )
     assert url == f"{scheme}://s3.example/bucket/k"
