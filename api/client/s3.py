@@ -54,8 +54,20 @@ class S3Client(Client):
         return Client(self._access)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Send a request as `Client.call` does, and record the response's Server header."""
+        """Send a request as `Client.call` does, and record the response's Server header.
+
+        An object arrives as it is stored. Cloudflare and Google decompress an object that has `Content-Encoding: gzip`
+        unless the request accepts gzip, and proxies compress other objects if it does. So gzip is accepted only in a
+        second request, after a response that was transformed.
+        """
         response = super().call(method, path, **options)
+        if method in ("GET", "HEAD") and _is_transformed_object(response.headers):
+            self.close()
+            accepting = {"headers": (options.get("headers") or {}) | {"accept-encoding": "gzip"}}
+            response = super().call(method, path, **options | accepting)
+            if "Content-Encoding" in response.headers and _is_transformed_object(response.headers):
+                self.close()
+                response = super().call(method, path, **options)
         self.server = response.headers.get("Server", "")
         return response
 
@@ -132,6 +144,14 @@ class S3Client(Client):
         """Send a request with a small in-memory body, whose SHA-256 is included in the signature."""
         sent = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest(), **(headers or {})}
         return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(body), size=len(body))
+
+
+def _is_transformed_object(headers: Message) -> bool:
+    """Return whether the headers of a response suggest that its content is not the stored one."""
+    if (etag := headers.get("ETag")) is None:
+        return False
+    is_decompressed = headers.get("x-goog-stored-content-encoding") == "gzip" and "Content-Encoding" not in headers
+    return is_decompressed or etag.startswith("W/") or "Content-Length" not in headers
 
 
 def server_reason_of(error: TrilithError) -> str:

@@ -208,16 +208,25 @@ class BucketExport(TargetBucket):
 
     def _create_bucket(self) -> None:
         """Create the bucket at the target, with object lock if needed, because MinIO cannot enable that later."""
-        region = self._consent.options.region
-        location = [xml.element("LocationConstraint", region)]
-        body = b"" if region == DEFAULT_REGION else xml.document("CreateBucketConfiguration", location)
-        create = partial(self._target.send_bytes, "PUT", s3_path(self._name), body, {})
+
+        def create(headers: dict[str, str]) -> None:
+            """Name the region in which the target expects the bucket. Its first response may correct that region."""
+            region = self._target.region_of(self._name)
+            location = [xml.element("LocationConstraint", region)]
+            body = b"" if region == DEFAULT_REGION else xml.document("CreateBucketConfiguration", location)
+            try:
+                self._target.send_bytes("PUT", s3_path(self._name), body, {}, headers).body()
+            except Refused as error:
+                if "LocationConstraint" not in error.code or self._target.region_of(self._name) == region:
+                    raise
+                create(headers)
+
         try:
             if self._wanted.has_lock:
                 with suppress_refused("NotImplemented", "InvalidArgument"):  # the settings later report the lack
-                    create({"x-amz-bucket-object-lock-enabled": "true"}).body()
+                    create({"x-amz-bucket-object-lock-enabled": "true"})
                     return
-            create().body()
+            create({})
         except Refused as error:
             if error.code in ("BucketAlreadyExists", "InvalidBucketName"):
                 error.message += f"; to use another name, pass --rename {self._name_here}=NAME"

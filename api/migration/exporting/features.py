@@ -4,8 +4,11 @@ The tests never create an object. Each test runs at most once per bucket, when t
 """
 
 import threading
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager
+from itertools import islice
 from typing import override
+from unicodedata import normalize
 
 import trio
 
@@ -19,9 +22,12 @@ from api.migration.importing.listing import list_objects
 from api.migration.importing.settings import Versioning, get_versioning
 from api.steward.replication import feature_trials
 from api.steward.replication.target import RemoteTarget
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
+
+_NAME_LOCKS = 256
+"""The number of locks among which the names are divided. It is well above the number of workers."""
 
 
 class TargetFeatures:
@@ -35,6 +41,7 @@ class TargetFeatures:
         self._bucket, self._store = bucket, store
         self._results: dict[Hashable, str] = {}
         self._lock = threading.Lock()
+        self._name_locks = [threading.Lock() for _ in range(_NAME_LOCKS)]
 
     def why_no_tags(self, target: S3Client) -> str:
         """Test whether the target stores the tags of objects."""
@@ -63,6 +70,24 @@ class TargetFeatures:
             if pattern.search(key) and (why := self._run_test(target, feature_trials.why_key_unsupported, oddity)):
                 return f"the target does not support keys with {oddity} ({why})"
         return ""
+
+    @contextmanager
+    def claim_key(self, target: S3Client, key: str) -> Iterator[None]:
+        """Check that a write to a key overwrites no other key's object, and hold back the key's other Unicode forms.
+
+        Raises Refused (TargetLacks) if the target serves an object for two forms without listing this key. It then
+        treats the forms of a name as one.
+        """
+        if self._store != "plain" or not (forms := feature_trials.other_unicode_forms(key)):
+            yield
+            return
+        with self._name_locks[hash(normalize("NFC", key)) % _NAME_LOCKS]:
+            with suppress_refused("Http404", "NoSuchKey"):
+                for form in (forms[0], key):
+                    target.call_for_headers("HEAD", s3_path(self._bucket, form))
+                if all(one.key != key for one in islice(list_objects(target, self._bucket, key), 1)):
+                    raise feature_trials.merged_keys_error()
+            yield
 
     def stores_keys_as_files(self, target: S3Client) -> bool:
         """Return whether an unknown store maps keys to files, as SeaweedFS does. Such a store merges slashes."""

@@ -96,7 +96,10 @@ class ObjectKeyExporter:
         def attempt(is_repeated: bool) -> None:
             if why := self.features.why_key_unsupported(stores.target, key):
                 raise Refused("TargetLacks", why)
-            difference = self._relist_and_compare_key(key, stores) if is_repeated else listed
+            with self.features.claim_key(stores.target, key):
+                send(self._relist_and_compare_key(key, stores) if is_repeated else listed)
+
+        def send(difference: KeyDifference) -> None:
             for version, identity in difference.missing.items():
                 if (before := difference.replaced.get(identity.version_id)) is not None:
                     self._delete_to_reuse_version_id(version, identity, before, stores)

@@ -108,6 +108,7 @@ class Export(contextlib.ExitStack):
             self._store: TargetKind = "trilith" if theirs.is_trilith else "plain"
             if not theirs.is_trilith and any(is_minio(self._target, name) for name in ("", *first)):
                 self._store = "minio"
+            self._target.shows_settings_late = self._store == "plain"
             name = f"{ours.id or cluster.endpoint} for an export"
             record = stack.enter_context(ImportRecord(name, target.endpoint))
             imports = open_import_records(stack, (target.endpoint, f"MinIO {theirs.id}"), cluster.endpoint, ours.id)

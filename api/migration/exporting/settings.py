@@ -131,7 +131,7 @@ class BucketSettingsExporter:
 
     def record_defaults_of_new_bucket(self) -> None:
         """Record the settings of a bucket that the export has just created, so that it may replace them."""
-        for name in (OWNERSHIP, PUBLIC_ACCESS_BLOCK, "encryption"):
+        for name in _REMOVABLE if self._store == "plain" else (OWNERSHIP, PUBLIC_ACCESS_BLOCK, "encryption"):
             with contextlib.suppress(Refused):
                 if name in self._names and (value := normalize_setting(name, self._fetch(name))):
                     self._provenance.record_provisional(self._bucket, name, value)
@@ -301,9 +301,11 @@ class BucketSettingsExporter:
             self._report.add_note(f"{self._bucket}: {SETTINGS[name].title}: the target keeps its stricter value")
         elif current and not wanted:
             return "this setting exists only at the target, which does not remove it"
-        if name == "policy":
-            return "the target has not kept it" if wanted and not current else ""
         if _is_idle(name, wanted):
+            return ""
+        if not current:
+            return "the target has accepted it, but does not show it"
+        if name == "policy":
             return ""
         # A store may silently drop the elements that it does not support.
         dropped = sorted(_count_elements_with_values(wanted) - _count_elements_with_values(current))

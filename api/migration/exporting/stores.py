@@ -2,8 +2,10 @@
 
 import hashlib
 import socket
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, NamedTuple, override
 from urllib.parse import urlsplit
 
@@ -13,10 +15,10 @@ from api.client.endpoint import ConnectionSettings
 from api.client.http import Response, decode, http_status_of
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
-from api.migration.importing.source import SourceClient
+from api.migration.importing.source import BucketEndpoint, SourceClient
 from api.operator.minio.admin.client import AdminClient
 from api.runtime.http.ports import PORTS_PATH, PortsDocument
-from cluster.errors import Corrupt, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError
 
 type TargetKind = Literal["minio", "trilith", "plain"]
 """The kind of store that an export writes to.
@@ -28,6 +30,12 @@ the order of the writes. A `plain` store is any other S3 store, which assigns id
 VERSION_ID_HEADER = "query:versionid"
 """A pseudo-header that `TargetClient` converts to the query parameter `versionId`. It lets callers pass the id along
 with the other headers."""
+
+SETTING_DELAY_S_MAX = 30.0
+"""How long an export waits until a store shows a setting that it has accepted."""
+
+_AGREEING_READS = 3
+"""The number of consecutive reads that must show a change, because each may reach a different server."""
 
 
 class _AdminSigner(S3Client):
@@ -73,12 +81,40 @@ class TargetClient(_AdminSigner, AdminClient, SourceClient):
 
     side = "target"
 
+    def __init__(self, access: ConnectionSettings, region: str, places: dict[str, BucketEndpoint]) -> None:
+        super().__init__(access, region, places)
+        self.shows_settings_late = False
+        self._ignored_settings: set[str] = set()
+
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request, after converting the pseudo-header `VERSION_ID_HEADER` to the query parameter `versionId`."""
         headers, query = dict(options.get("headers") or {}), options.get("query") or {}
         if (version_id := headers.pop(VERSION_ID_HEADER, None)) is not None and "uploadId" not in query:
             query = query | {"versionId": version_id}
-        return super().call(method, path, **options | {"headers": headers, "query": query})
+        send = partial(super().call, method, path, **options | {"headers": headers, "query": query})
+        is_setting = method in ("PUT", "DELETE") and query and path.count("/") == 1
+        return self._change_setting(send, path, query) if is_setting and self.shows_settings_late else send()
+
+    def _change_setting(self, send: Callable[[], Response], path: str, query: dict[str, str]) -> Response:
+        """Send the change of a bucket's setting, and wait until reads show it. At Amazon S3, settings are eventually
+        consistent. A store that has ignored a setting once is not waited for again."""
+        name, before = next(iter(query)), self._read_setting(path, query)
+        (response := send()).body()
+        deadline, pause_s = time.monotonic() + SETTING_DELAY_S_MAX, SETTING_DELAY_S_MAX / 300
+        while before != "AccessDenied" and name not in self._ignored_settings:
+            if all(self._read_setting(path, query) != before for _ in range(_AGREEING_READS)):
+                break
+            if time.monotonic() >= deadline:
+                self._ignored_settings.add(name)
+            time.sleep(pause_s := min(2 * pause_s, SETTING_DELAY_S_MAX / 10))
+        return response
+
+    def _read_setting(self, path: str, query: dict[str, str]) -> bytes | str:
+        """Return the document of a setting, or the code of the error that the store returns for it."""
+        try:
+            return self.call("GET", path, query=query).body()
+        except Refused as error:
+            return error.code
 
     def send_bytes(
         self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None

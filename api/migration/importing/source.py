@@ -74,6 +74,10 @@ class SourceClient(S3Client):
                 self._bucket_endpoints[bucket] = location
         raise AssertionError("unreachable: the last attempt must return or raise")
 
+    def region_of(self, bucket: str) -> str:
+        """Return the region that the store has named for a bucket, or else the configured region."""
+        return self._bucket_endpoints.get(bucket, self._default_location).region
+
     def max_attempts_for(self, error: TrilithError) -> int:
         """Return the maximum number of attempts after this error. Throttling gets more attempts than other errors."""
         is_throttled = http_status_of(error) == "429" or error.code == "SlowDown"

@@ -240,12 +240,18 @@ def _record_setting_if_unreadable(title: str, unreadable: dict[str, str]) -> Ite
 
 def has_setting_value(document: bytes) -> bool:
     """Return whether a response document contains a value for the setting. SeaweedFS responds with a bucket listing if
-    it does not support a setting."""
+    it does not support a setting. The lifecycle rule that every bucket of Cloudflare R2 starts with is no value."""
     try:
         root = xml.parse(document, guess_root_element(document))
     except Refused:
         return bool(document.strip())  # not XML, such as a JSON bucket policy
+    root.children = [child for child in root.children if not _is_default_rule_of_r2(child)]
     return root.name != "ListBucketResult" and _element_has_value(root)
+
+
+def _is_default_rule_of_r2(node: xml.Node) -> bool:
+    valued = {child.name for child in node.children if _element_has_value(child)} - {"ID", "Status"}
+    return node.value("ID") == "Default Multipart Abort Rule" and valued == {"AbortIncompleteMultipartUpload"}
 
 
 def _element_has_value(node: xml.Node) -> bool:

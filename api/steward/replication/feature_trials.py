@@ -11,6 +11,7 @@ target.
 import hashlib
 import math
 import re
+import unicodedata
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from email.message import Message
@@ -79,6 +80,21 @@ def loss_not_allowed_error(target: Target, loss: str, reason: str) -> Refused:
     command = f"trilith target set {target.name} --allow-loss {','.join((*target.losses, loss))}"
     return Refused(
         "TargetLacks", f"the target does not keep the {loss} ({reason}); to replicate anyway, run `{command}`"
+    )
+
+
+def other_unicode_forms(key: str) -> list[str]:
+    """Return the composed and the decomposed form of a key, as far as they differ from it. Cloudflare R2 stores all
+    forms as one object."""
+    return sorted({unicodedata.normalize("NFC", key), unicodedata.normalize("NFD", key)} - {key})
+
+
+def merged_keys_error() -> Refused:
+    """Return the error for a key whose copy would overwrite that of the same name in another Unicode form."""
+    return Refused(
+        "TargetLacks",
+        "the target treats this key and the same name in another Unicode form as one object, and has different "
+        "content under that name; rename or delete one of the two",
     )
 
 

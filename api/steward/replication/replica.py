@@ -19,6 +19,7 @@ from api.protocols.s3.formats.originals import REVISION
 from api.protocols.s3.formats.replication import REPLICA, maybe_parse_version_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
 from api.steward.replication.description import ORIGIN_METADATA_HEADER, origin_header_fits
+from api.steward.replication.feature_trials import other_unicode_forms
 from api.steward.replication.source import SourceCluster
 from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
@@ -29,6 +30,8 @@ from metaraft.protocol.replication import Delivery, VersionOrigin
 
 _PAGES_MAX = 100
 """The maximum number of listing pages of one key's versions that are searched for a replica."""
+
+_IDENTIFYING_HEADERS = (ORIGIN_METADATA_HEADER, "etag", "last-modified")
 
 _CLOCK_TOLERANCE_MS = 2000
 """The tolerance for a Last-Modified date from another site, which has a resolution of one second and a different
@@ -53,7 +56,9 @@ class Replica:
         writer = cluster.cluster_id_at(own.revision)
         self._is_from_backup = writer != cluster.cluster_id
         self._may_have_original = bool(own.source) and remote.is_trilith
-        self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source_id(writer))
+        self.origin = (
+            found.version.origin if self._may_have_original else replace(own, source=self._source_id(writer, key))
+        )
 
     async def head(self, version_id: str = "", headers: dict[str, str] | None = None) -> Message | None:
         """Return the headers of a version at the target (by default the current version), or None if it does not
@@ -174,6 +179,26 @@ class Replica:
         there = self.key, current.get("etag", "").strip('"'), current.get("content-length")
         return all((one.key, one.etag, str(one.size)) != there for one in here.versions)
 
+    async def etag_of_other_key(self, current: Message) -> str | None:
+        """Return the ETag of another key that needs the target's `current` object as its replica, or None.
+
+        That is only possible if the target treats the Unicode forms of a key as one name.
+        """
+        forms = [] if self._remote.is_trilith else other_unicode_forms(self.key)
+        is_merged = False
+        for key in forms:
+            shown = await Replica(self._cluster, self._remote, self.delivery.link, key, self.found).head()
+            if shown is None or any(shown[name] != current[name] for name in _IDENTIFYING_HEADERS):
+                continue
+            is_merged, found = True, await self._cluster.find_version(self.found.bucket.name, key)
+            is_live = found is not None and not isinstance(found.version.body, DeleteMarker)
+            if found is not None and is_live and found.version.delivery_on_link(self.delivery.link) is not None:
+                return found.version.etag
+        # The replica of a name that mixes both forms can only be recognized by its origin, which is not this key's.
+        if is_merged and ORIGIN_METADATA_HEADER in current and not self._is_own_replica(current):
+            return current.get("etag", "").strip('"')
+        return None
+
     async def target_has_newer_object(self, current: Message | None) -> bool:
         """Return whether the target's current object is newer than all versions of the key here, or the only copy."""
         newest = None if current is None else await self.replica_of_newest_version()
@@ -213,11 +238,15 @@ class Replica:
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
     def _is_own_replica(self, target_headers: Message) -> bool:
-        """Return whether an object at the target is the replica of a version that this cluster has had."""
-        origin = self._parse_origin_header(target_headers)
-        return origin is not None and origin.source in (
-            self._source_id(self._cluster.cluster_id),
-            *(self._source_id(one.cluster_id) for one in self._cluster.ancestors if origin.revision <= one.revision),
+        """Return whether an object at the target is the replica of a version that this cluster has had, under this key
+        or another Unicode form of it."""
+        if (origin := self._parse_origin_header(target_headers)) is None:
+            return False
+        ancestors = (one.cluster_id for one in self._cluster.ancestors if origin.revision <= one.revision)
+        return any(
+            origin.source == self._source_id(cluster_id, key)
+            for cluster_id in (self._cluster.cluster_id, *ancestors)
+            for key in (self.key, *other_unicode_forms(self.key))
         )
 
     def _may_be_newer_at_target(self, target_headers: Message) -> bool:
@@ -236,14 +265,14 @@ class Replica:
     def _parse_origin_header(self, target_headers: Message) -> VersionOrigin | None:
         return maybe_parse_version_origin(target_headers.get(self._origin_header, ""))
 
-    def _source_id(self, cluster_id: str) -> str:
+    def _source_id(self, cluster_id: str, key: str) -> str:
         """Return the value that identifies the source of a replica (`VersionOrigin.source`): a hash of the cluster and
         the bucket.
 
         For stores other than Trilith the hash includes the object key, because a copy of an object there inherits the
         metadata with this value.
         """
-        bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
+        bucket, key = self.found.bucket, "" if self._remote.is_trilith else key
         return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
 
 

@@ -34,6 +34,7 @@ from api.steward.replication.feature_trials import (
     check_object_key_supported,
     enforces_if_none_match,
     loss_not_allowed_error,
+    merged_keys_error,
     target_preserves_property,
     why_lock_unsupported,
     why_tags_unsupported,
@@ -176,6 +177,11 @@ class Transfer:
             return await self._update_tags_and_lock(version_id_from_headers(current), current)
         if self._replica.is_superseded_by(current) or await self._replica.head_original_at_target() is not None:
             return await self._abort_as_superseded()
+        if (etag := await self._replica.etag_of_other_key(current)) is not None:
+            if self._replica.is_marker:
+                return Delivery(self.delivery.link, "completed", NULL_VERSION_ID)
+            if etag != self._version.etag:
+                raise merged_keys_error()
         if await self._replica.would_destroy_only_copy(current):
             raise Refused("NewerReplica", _ONLY_COPY_MESSAGE)
         return None

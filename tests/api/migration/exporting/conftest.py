@@ -2,12 +2,14 @@
 
 import pytest
 
+from api.migration.exporting import stores
 from tests.migration.exporting import empty_cluster
 
 
 @pytest.fixture(autouse=True)
 def _state_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(stores, "SETTING_DELAY_S_MAX", 0.3)
 
 
 @pytest.fixture

@@ -1,10 +1,17 @@
 """An export adapts to the documented rules of cloud stores. A proxy adds each rule to a cluster."""
 
+import gzip
 import math
 import re
+from collections import Counter
+from unicodedata import normalize
+from urllib.parse import unquote
 
 import pytest
 
+from api.client.endpoint import ConnectionSettings
+from api.client.s3 import S3Client
+from api.migration.exporting import stores
 from api.migration.importing import attempts
 from cluster.backoff import Backoff
 from cluster.limits import MIB
@@ -169,3 +176,133 @@ def test_a_plan_for_an_unknown_store_says_what_it_cannot_show(here, there):
     put(here, "/box")
     with proxy(there) as target:
         assert "only the export itself" in run_command(here, "export", "s3", target.url, "--plan", target=target).stderr
+
+
+def lifecycle(name, action):
+    rule = f"<Rule><ID>{name}</ID><Filter/><Status>Enabled</Status>{action}</Rule>"
+    return f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode()
+
+
+EXPIRY = lifecycle("logs", "<Expiration><Days>30</Days></Expiration>")
+ABORT = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>7</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
+
+
+def rule_ids(store):
+    return store.must("GET", "/box", {"lifecycle": ""}).texts("Rule", "ID")
+
+
+@blocking
+def test_settings_that_show_late_are_waited_for(here, there, monkeypatch):
+    shown, stale_reads = {}, Counter()
+
+    def amazon(request):
+        if len(names := request.query.keys() & {"versioning", "lifecycle"}) != 1:
+            return None
+        [name] = names
+        if request.method != "GET":
+            stale_reads[name] = 4
+            return None
+        stale_reads[name] -= 1
+        if stale_reads[name] not in (3, 2, 0):  # one server has the new value before the others
+            shown[name, stale_reads[name] < 0] = request.forward()
+            return None
+        return shown[name, True]
+
+    monkeypatch.setattr(stores, "SETTING_DELAY_S_MAX", 10.0)
+    put(here, "/box")
+    exporting.set_versioning(here, "box")
+    here.must("PUT", "/box", {"lifecycle": ""}, EXPIRY)
+    for body in (b"1", b"2", b"3"):
+        put(here, "/box/key", body)
+    with proxy(there, amazon) as target:
+        assert export(here, target)["sent"] == 3
+    assert rule_ids(there) == ["logs"]
+
+
+@blocking
+def test_rules_that_the_target_does_not_show_are_reported_and_not_removed(here, there):
+    def hides(request):
+        return request.method == "GET" and "lifecycle" in request.query and refusal(404, "NoSuchLifecycleConfiguration")
+
+    put(here, "/box")
+    here.must("PUT", "/box", {"lifecycle": ""}, EXPIRY)
+    with proxy(there, hides) as target:
+        assert "does not show it" in str(export(here, target, code=8)["left_out"])
+    assert rule_ids(there) == ["logs"]
+
+
+@pytest.mark.parametrize(("rule", "is_new"), [("Default Multipart Abort Rule", False), ("another store", True)])
+@blocking
+def test_the_default_rule_of_a_new_bucket_is_not_foreign(here, there, rule, is_new):
+    def with_default(request):
+        response = request.forward()
+        if (request.method, request.path, request.query) == ("PUT", "/box", {}):
+            there.must("PUT", "/box", {"lifecycle": ""}, lifecycle(rule, ABORT))
+        return response
+
+    put(here, "/box")
+    with proxy(there, with_default) as target:
+        if not is_new:
+            put(target, "/box")
+        export(here, target)
+        here.must("PUT", "/box", {"lifecycle": ""}, EXPIRY)
+        export(here, target)
+    assert rule_ids(there) == ["logs"]
+
+
+@pytest.mark.parametrize("sign", [{"etag": 'W/"1"'}, {"x-goog-stored-content-encoding": "gzip"}])
+@blocking
+def test_a_compressed_object_is_read_as_it_is_stored(here, there, sign):
+    def transcoding(request):
+        response = request.forward()
+        if response.headers.get("content-encoding") != "gzip" or "accept-encoding" in request.headers:
+            return response
+        headers = {name: value for name, value in response.headers.items() if name != "content-encoding"}
+        return HttpResponse(200, headers | sign, response.body and gzip.decompress(response.body))
+
+    packed = gzip.compress(b"<p>hello</p>" * 100)
+    put(here, "/box")
+    put(here, "/box/page", packed, {"content-encoding": "gzip"})
+    put(there, "/old")
+    put(there, "/old/page", packed, {"content-encoding": "gzip"})
+    with proxy(there, transcoding) as target:
+        assert [export(here, target, "box")["sent"] for _ in range(2)] == [1, 0]
+        with S3Client(ConnectionSettings(target.url, *target.key)) as client:
+            assert client.call("GET", "/old/page").body() == packed
+
+
+@blocking
+def test_a_key_never_overwrites_the_same_name_in_another_unicode_form(here, there):
+    def merging(request):
+        if (path := normalize("NFC", unquote(request.path))) == unquote(request.path):
+            return None
+        return there.send(request.method, path, request.query, request.body)
+
+    composed, decomposed = (normalize(form, "/box/café") for form in ("NFC", "NFD"))
+    for store in (here, there):
+        put(store, "/box")
+    put(there, composed, b"theirs")
+    put(here, decomposed, b"ours")
+    with proxy(there, merging) as target:
+        assert "another Unicode form" in str(export(here, target, code=8)["errors"])
+    assert stored(there) == {("café", b"theirs")}
+    with proxy(there) as target:
+        assert export(here, target, code=8)["sent"] == 1
+
+
+@pytest.mark.parametrize("knows_missing_buckets", [False, True])
+@blocking
+def test_a_bucket_is_created_in_the_region_that_the_target_names(here, there, knows_missing_buckets):
+    def regional(request):
+        is_creation = (request.method, request.path, request.query) == ("PUT", "/box", {})
+        is_elsewhere = "/eu-north-1/" not in request.headers.get("authorization", "/eu-north-1/")
+        if is_elsewhere and (is_creation or (knows_missing_buckets and request.path == "/box")):
+            return refusal(400, "AuthorizationHeaderMalformed")._replace(headers={"x-amz-bucket-region": "eu-north-1"})
+        return (
+            is_creation and b">eu-north-1<" not in request.body and refusal(400, "IllegalLocationConstraintException")
+        )
+
+    put(here, "/box")
+    put(here, "/box/key", b"1")
+    with proxy(there, regional) as target:
+        assert export(here, target)["sent"] == 1

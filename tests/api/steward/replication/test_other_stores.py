@@ -1,6 +1,8 @@
 """What another store ignores or refuses is never lost in silence, and costs few requests."""
 
 import json
+from unicodedata import normalize
+from urllib.parse import quote, unquote
 
 import pytest
 import trio
@@ -268,3 +270,40 @@ async def test_a_verification_finds_an_old_replica_that_was_left_in_clear(monkey
             await near.replicate()
             await near.caught_up()
         assert await near.verify(code=1) == ["secret differs encryption"]
+
+
+async def merges_unicode_forms(request, _far):
+    request.path = quote(normalize("NFC", unquote(request.path)))
+
+
+COMPOSED, DECOMPOSED, MIXED = map(quote, ("\u00e9/\u00e4", "e\u0301/a\u0308", "e\u0301/\u00e4"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("old", "new"), [(DECOMPOSED, COMPOSED), (DECOMPOSED, MIXED)])
+async def test_a_rename_to_another_unicode_form_keeps_the_replica(old, new):
+    async with mock_store(merges_unicode_forms) as store, site() as near:
+        await near.add_target(store)
+        await near.replicate()
+        for method, key in (("PUT", old), ("PUT", new), ("DELETE", old)):
+            await near.ok(method, f"/data/{key}", b"photo" if method == "PUT" else b"")
+            await near.caught_up()
+        assert (await store.far.ok("GET", f"/data/{COMPOSED}")).body == b"photo"
+        await near.ok("DELETE", f"/data/{new}")
+        await near.caught_up()
+        assert code(await store.far.s3("GET", f"/data/{COMPOSED}")) == "NoSuchKey"
+
+
+@pytest.mark.slow
+async def test_a_key_never_overwrites_the_replica_of_another_unicode_form():
+    async with mock_store(merges_unicode_forms) as store, site() as near:
+        await near.add_target(store)
+        await near.replicate()
+        await near.ok("PUT", f"/data/{DECOMPOSED}", b"first")
+        await near.caught_up()
+        await near.ok("PUT", f"/data/{COMPOSED}", b"second")
+        assert "another Unicode form" in (await failures(near, 1))[unquote(COMPOSED)]
+        assert (await store.far.ok("GET", f"/data/{COMPOSED}")).body == b"first"
+        await near.ok("DELETE", f"/data/{DECOMPOSED}")
+        await near.caught_up()
+        assert (await store.far.ok("GET", f"/data/{COMPOSED}")).body == b"second"
