@@ -6,6 +6,7 @@ which drives are available, on the times of files that have an ETag, or on any k
 """
 
 import contextlib
+import re
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
@@ -257,6 +258,20 @@ def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tup
                 yield f"the role policy {name} of {issuer['issuer']}", why
 
 
+def _scan_notifications(found: DriveScanResult, name: str, document: bytes) -> None:
+    """Record it if a bucket's notification rules cannot be copied."""
+    if document.count(b"</QueueConfiguration>") > MINIO_RULES_MAX:
+        why = f"there are more than {MINIO_RULES_MAX} rules"
+    elif kind := re.search(rb":(elasticsearch|mqtt|mysql|nsq|postgresql)\s*</Queue>", document):
+        why = f"Trilith has no {kind[1].decode()} targets"
+    else:
+        return
+    if found.is_for_takeover:
+        found.losses.add(f"the notifications of {name}", f"{why}, so their receivers would get no more events")
+    else:
+        found.notes.append(f"{name}: its notification rules cannot be copied: {why}")
+
+
 def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[Version]:
     found.buckets.append(BucketScanTotals(name))
     if reason := bucket_name_error(name, like_minio=True):
@@ -268,8 +283,7 @@ def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[
         found.add_to_fingerprint(name, sorted(settings.documents.items()))
         if rules := settings.documents.get("lifecycle"):
             found.notes += (f"{name}: {line}" for line in filter_supported_rules(rules)[1])
-        if settings.documents.get("notification", b"").count(b"</QueueConfiguration>") > MINIO_RULES_MAX:
-            found.notes.append(f"{name}: more than {MINIO_RULES_MAX} notification rules cannot be copied")
+        _scan_notifications(found, name, settings.documents.get("notification", b""))
         if policy := settings.documents.get("policy"):
             lines = import_bucket_policy(policy, name)[1]
             found.widened |= {f"the policy of {name}": why for why in lines if type(why) is Widening}

@@ -129,17 +129,29 @@ def test_a_policy_that_may_allow_more_than_in_minio_needs_consent(volume, monkey
     volume.start(TRILITH_ACCEPT_LOSSES="1")
 
 
-def test_a_replication_does_not_end_without_consent(volume, monkeypatch):
+@pytest.mark.parametrize(
+    ("setting", "document"),
+    [
+        ("replication", b"<ReplicationConfiguration><Rule/></ReplicationConfiguration>"),
+        (
+            "notification",
+            b"<NotificationConfiguration><QueueConfiguration><Event>s3:ObjectCreated:*</Event>"
+            b"<Queue>arn:minio:sqs::home:mqtt</Queue></QueueConfiguration></NotificationConfiguration>",
+        ),
+    ],
+    ids=["replication", "notification"],
+)
+def test_outgoing_work_does_not_end_without_consent(volume, monkeypatch, setting, document):
     stored = drives_volume.Volume.bucket_settings
 
     def bucket_settings(self, name):
         found = stored(self, name)
         if name == "locked":
-            found.documents["replication"] = b"<ReplicationConfiguration><Rule/></ReplicationConfiguration>"
+            found.documents[setting] = document
         return found
 
     monkeypatch.setattr(drives_volume.Volume, "bucket_settings", bucket_settings)
-    assert re.search(r"the replication of locked: .*WouldLoseData", volume.start(1), re.DOTALL)
+    assert re.search(rf"the {setting}s? of locked: .*WouldLoseData", volume.start(1), re.DOTALL)
     volume.start(TRILITH_ACCEPT_LOSSES="1")
 
 
