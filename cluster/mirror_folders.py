@@ -23,6 +23,29 @@ MIRRORS = "mirrors"
 _NAME = re.compile(r"(.+)\.([0-9]+)\.([0-9a-f]{16})(\.partial)?")
 
 
+class MemberLineage(NamedTuple):
+    """The random ids of the mirror that a member waits for, and of the mirror from which a failover has built it.
+
+    The first mirror has reached at least `mirrored_index`, and the second one has ended at `built_index`.
+    """
+
+    waits_for: str = ""
+    built_from: str = ""
+    mirrored_index: int = 0
+    built_index: int = 0
+
+    def is_replaced_by(self, other: MemberLineage) -> bool:
+        """Return whether `other` has all that this member has committed, and may have committed more."""
+        return self._is_source_of(other) and self.mirrored_index <= other.built_index
+
+    def is_newer_than(self, other: MemberLineage) -> bool:
+        """Return whether `other` was built from this member's mirror after that had lost some of its entries."""
+        return self._is_source_of(other) and self.mirrored_index > other.built_index
+
+    def _is_source_of(self, other: MemberLineage) -> bool:
+        return bool(self.waits_for) and self.waits_for == other.built_from
+
+
 class MirrorFolder(NamedTuple):
     """The folder of one metadata mirror. `disk` is the chunk daemon's folder that contains it."""
 

@@ -16,7 +16,7 @@ import msgspec
 
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
-from cluster.mirror_folders import MirrorFolder, mirror_folders
+from cluster.mirror_folders import MemberLineage, MirrorFolder, mirror_folders
 from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.storage.inodes import read_inode_id, read_volume_id
 
@@ -47,29 +47,6 @@ class CompleteMirror(NamedTuple):
 
     folder: MirrorFolder
     member_disk: str
-
-
-class MemberLineage(NamedTuple):
-    """The random ids of the mirror that a member waits for, and of the mirror from which a failover has built it.
-
-    The first mirror has reached at least `mirrored_index`, and the second one has ended at `built_index`.
-    """
-
-    waits_for: str = ""
-    built_from: str = ""
-    mirrored_index: int = 0
-    built_index: int = 0
-
-    def is_replaced_by(self, other: MemberLineage) -> bool:
-        """Return whether `other` has all that this member has committed, and may have committed more."""
-        return self._is_source_of(other) and self.mirrored_index <= other.built_index
-
-    def is_newer_than(self, other: MemberLineage) -> bool:
-        """Return whether `other` was built from this member's mirror after that had lost some of its entries."""
-        return self._is_source_of(other) and self.mirrored_index > other.built_index
-
-    def _is_source_of(self, other: MemberLineage) -> bool:
-        return bool(self.waits_for) and self.waits_for == other.built_from
 
 
 def newer_member_error(newer: Path, outdated: Path) -> Refused:

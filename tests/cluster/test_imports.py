@@ -72,7 +72,7 @@ def python(code: str, *words: str) -> subprocess.CompletedProcess[str]:
         ),
         ("chunkd.__main__", {"asyncio", "cryptography.x509"}),
         ("metaraft.__main__", {"asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
-        ("api.cli.local.up", {"asyncio", "cryptography.x509", "lmdb", "metaraft.protocol"}),
+        ("api.cli.local.up", {"asyncio", "cryptography.x509", "metaraft"}),
     ],
 )
 @pytest.mark.exhaustive

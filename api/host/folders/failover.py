@@ -12,7 +12,7 @@ from itertools import permutations
 from api.host.folders.folder import HostFolder
 from api.host.folders.node_locations import FolderContents
 from cluster.config import Config
-from metaraft.mirror.pair_records import newer_member_error
+lazy from metaraft.mirror.pair_records import newer_member_error
 
 
 def contents_after_failover(

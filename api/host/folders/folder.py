@@ -38,6 +38,7 @@ from cluster.installed import VersionReplaced
 from cluster.limits import DRIVE_GIVE_UP_S, MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
+from cluster.mirror_folders import MemberLineage
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_single_malloc_arena, write_pid
 from cluster.volumes import (
@@ -49,7 +50,7 @@ from cluster.volumes import (
     volume_of_folder,
 )
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
-from metaraft.mirror.pair_records import MemberLineage, find_complete_mirrors, read_lineage
+lazy from metaraft.mirror.pair_records import find_complete_mirrors, read_lineage
 
 CANCELLED_FILE = "cancelled"
 """The file that marks a drive whose addition or replacement was cancelled. The server does not use such a drive."""

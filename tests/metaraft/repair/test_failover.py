@@ -5,8 +5,8 @@ import shutil
 import pytest
 
 from cluster.errors import Corrupt
+from cluster.mirror_folders import MemberLineage
 from metaraft.mirror.pair_records import (
-    MemberLineage,
     Partner,
     find_complete_mirrors,
     mark_complete,

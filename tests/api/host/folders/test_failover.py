@@ -8,7 +8,7 @@ import pytest
 from api.host.folders.failover import contents_after_failover
 from api.host.folders.folder import FolderScan
 from api.host.folders.node_locations import FolderContents
-from metaraft.mirror.pair_records import MemberLineage
+from cluster.mirror_folders import MemberLineage
 
 CONFIG = SimpleNamespace(cluster_id="c", member=[SimpleNamespace(name="meta-1", slot=1)])
 
