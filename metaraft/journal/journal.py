@@ -188,7 +188,9 @@ class Journal:
         self._synced = self._tail
         self._pending: list[Data] = []
         self._changes = self._durable_changes = 0
-        self._durable_index = self._taken_index = self._index.next_index - 1
+        self.last_index = self._index.next_index - 1
+        """The index of the newest entry. It is no property, because each Raft step reads it many times."""
+        self._durable_index = self._taken_index = self.last_index
         self._cache.mark_entries_durable_up_to(self._durable_index)
         # True if nothing was written since the last MARK record, which proves that earlier bytes were synced.
         self._marked = True
@@ -221,11 +223,6 @@ class Journal:
     def first_index(self) -> int:
         """Index of the oldest entry; the log is never empty."""
         return self._index.first_index
-
-    @property
-    def last_index(self) -> int:
-        """Index of the newest entry."""
-        return self._index.next_index - 1
 
     @property
     def last_term(self) -> int:
@@ -367,6 +364,7 @@ class Journal:
                 f"entry {index} has term {term}, which is lower than the previous entry's term {self._index.last_term}"
             )
             self._index.append(index, term, self._add_record(RecordKind.ENTRY, index, term, data), data)
+            self.last_index = index
             self._cache.append(Entry(index, term, data))
 
     def truncate_from(self, index: int) -> None:
@@ -379,6 +377,7 @@ class Journal:
                 return
             self._add_record(RecordKind.TRUNCATE, index, 0)
             self._index.truncate_from(index)
+            self.last_index = index - 1
             self._cache.truncate_from(index)
             self._durable_index = min(self._durable_index, index - 1)
             self._taken_index = min(self._taken_index, index - 1)
@@ -399,6 +398,7 @@ class Journal:
                 )
             position = self._add_record(RecordKind.RESET, index, term)
             self._index.reset(index, term, position)
+            self.last_index = index
             self._cache.reset(Entry(index, term, b""))
 
     def set_term(self, term: int, voted_for: int | None) -> None:

@@ -92,14 +92,10 @@ class ProposalQueue:
         self._in_flight: dict[int, _InFlightBatch] = {}
         self.pending = 0
         """The number of commands that have not been answered yet."""
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
+        """The total size of the commands that are waiting to be proposed."""
         self.is_space_low = False
         """Whether disk space is low, in which case each entry gets fewer commands."""
-
-    @property
-    def waiting_bytes(self) -> int:
-        """The total size of the commands that are waiting to be proposed."""
-        return self._waiting_bytes
 
     @property
     def waiting_command_count(self) -> int:
@@ -110,6 +106,12 @@ class ProposalQueue:
     def entries_in_flight(self) -> int:
         """The number of entries that this member has proposed and not executed yet."""
         return len(self._in_flight)
+
+    def has_batch_to_propose(self, entries_max: int, second_batch_min: int) -> bool:
+        """Return whether commands are waiting, and fewer than `entries_max` entries are in flight. While any entry is
+        in flight, `second_batch_min` commands must be waiting."""
+        in_flight = len(self._in_flight)
+        return in_flight < entries_max and len(self._waiting) >= (second_batch_min if in_flight else 1)
 
     def add(
         self,
@@ -141,7 +143,7 @@ class ProposalQueue:
         if len(body) - len(content) > REENCODE_BYTES_MIN:
             body = encode(envelope)
         self.pending += 1
-        self._waiting_bytes += len(body)
+        self.waiting_bytes += len(body)
         self._waiting.append((body, envelope, deadline, reply))
         return True
 
@@ -166,7 +168,7 @@ class ProposalQueue:
                 if (size := len(body)) > left and bodies:
                     break
                 waiting.popleft()
-                self._waiting_bytes -= size
+                self.waiting_bytes -= size
                 if deadline <= now:
                     self.pending -= 1
                     reply.error(
@@ -231,7 +233,7 @@ class ProposalQueue:
         """Refuse all commands that are not in the log yet."""
         waiting = [reply for *_, reply in self._waiting]
         self._waiting.clear()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         self._fail_commands(waiting, error)
 
     def handle_leadership_lost(self, commit: int, leader: int | None) -> None:
@@ -258,7 +260,7 @@ class ProposalQueue:
         limits = self._limits
         if self.pending >= limits.proposals_pending_max:
             return overloaded_error("proposals_pending_max", limits.proposals_pending_max)
-        if self._waiting_bytes + len(body) > limits.proposals_pending_bytes_max:
+        if self.waiting_bytes + len(body) > limits.proposals_pending_bytes_max:
             return overloaded_error("proposals_pending_bytes_max", limits.proposals_pending_bytes_max)
         if len(body) > limits.command_bytes_max:
             return Refused(

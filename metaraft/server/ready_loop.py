@@ -672,8 +672,9 @@ class ReadyLoop:
 
     def _publish_status(self) -> None:
         stalled_s = self._watch.longest_wait_s()
-        self._database.pages.may_stall = stalled_s > 0 or self._has_slow_hard_drive()
-        self._publish_to(self.published_status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
+        self._database.pages.may_stall = stalled_s > 0 or (self.is_on_hard_drive and self._has_slow_hard_drive())
+        status = self._logic.status if self._allows_direct_reads else self.published_status
+        self._publish_to(status, self.applier.applied, self._logic.unapplied.keys, stalled_s)
 
     def _on_entries_executed(self, done: Iterable[ExecutedEntry]) -> None:
         self._logic.handle_executed_entries(done)

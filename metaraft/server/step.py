@@ -107,11 +107,10 @@ class MemberLogic:
     @property
     def can_propose_commands(self) -> bool:
         """Whether commands are waiting and the next step would propose some of them."""
-        if not (waiting := self.commits.waiting_command_count):
-            return False
-        in_flight = self.commits.entries_in_flight
-        enough = waiting >= (self._second_batch_min if in_flight else 1)
-        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.is_transferring_leadership
+        return (
+            self.commits.has_batch_to_propose(ENTRIES_IN_FLIGHT_MAX, self._second_batch_min)
+            and not self.changes.is_transferring_leadership
+        )
 
     def state_time_ms(self, now: float, wall_ms: int) -> int:
         return (

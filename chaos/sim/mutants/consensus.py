@@ -269,7 +269,7 @@ def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) ->
     """a deposed leader reports that the uncommitted commands in its log did not take effect, although they still may"""
     waiting = [reply for *_, reply in self._waiting]
     self._waiting.clear()
-    self._waiting_bytes = 0
+    self.waiting_bytes = 0
     self._fail_commands(waiting, proposals.not_leader_error(leader))
     for index in [index for index in self._in_flight if index > commit]:
         self._fail_commands(self._in_flight.pop(index).replies, proposals.not_leader_error(leader))
