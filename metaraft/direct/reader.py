@@ -251,11 +251,10 @@ class DirectReader:
 
     def _get_object(self, rows: VerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
         # Cache the bucket's row and the access changes between reads of one bucket, until the next commit.
-        shared, shared_by = self._shared, (rows.snapshot, query.bucket, known)
+        shared, pages = self._shared, rows.pages
+        shared_by = pages.tree.checksums, pages.commit.transaction, query.bucket, known
         if shared[0] != shared_by:
-            shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
-            rows.pages.confirm()
-            self._shared = shared
+            shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
         _, stored_bucket, revision, changed = shared
         return get_object_in_bucket(rows, space, query, stored_bucket), revision, changed
 

@@ -3,7 +3,8 @@
 Most keys have a single version that is too young to expire. For these rows only the date is decoded.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import chain
 from math import inf
 
 import msgspec
@@ -15,6 +16,7 @@ from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader,
 
 _REVISION_BYTES = VERSION_TAIL_BYTES - 1
 _MARKER = bytes(ENCODED_DELETE_MARKER)
+_END = ((b"", b""),)  # a row of no key, which completes the last key of a scan
 
 
 class _VersionTimestamp(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -48,40 +50,28 @@ class LifecycleFilteredRows:
         being examined."""
         rows, conditions, limit = self._rows, self._conditions, self._limit
         young_ms = max((one.before_ms for one in conditions if one.of == "current"), default=-inf)
-        last = b""
-        for versions, values in _group_rows_by_object_key(rows.scan(start, stop), limit):
-            if self.skipped >= self._skipped_max:
-                self.ended_after = _object_key(last)
-                return
-            last = versions
-            is_young = len(values) == 1 and _decode_date(values[0]).created_ms >= young_ms and _MARKER not in values[0]
-            if (
-                versions < start
-                or len(values) > limit
-                or (not is_young and _meets_any_condition(conditions, versions, values))
-            ):
-                yield from rows.scan(max(versions, start), versions_range_end(versions))
-            else:
-                self.skipped += len(values)
-
-
-def _group_rows_by_object_key(
-    rows: Iterable[tuple[bytes, bytes]], rows_per_key_max: int
-) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Group version rows by object key, and yield each `versions_prefix` with its values. Stops after the first key
-    that has more than `rows_per_key_max` rows, whose list is truncated."""
-    versions, values = b"", list[bytes]()
-    for row_key, value in rows:
-        if (head := row_key[:-_REVISION_BYTES]) != versions:
+        last = b""  # the `versions_prefix` of the last examined key
+        versions, values = b"", list[bytes]()  # the `versions_prefix` and the rows of the key that is being collected
+        for row_key, value in chain(rows.scan(start, stop), _END):
+            if (following := row_key[:-_REVISION_BYTES]) == versions and values:
+                values.append(value)
+                if len(values) <= limit:
+                    continue
             if values:
-                yield versions, values
-            versions, values = head, [value]
-        else:
-            values.append(value)
-            if len(values) > rows_per_key_max:
-                break
-    if values:
-        yield versions, values
+                if self.skipped >= self._skipped_max:
+                    self.ended_after = _object_key(last)
+                    return
+                last, is_cut = versions, len(values) > limit
+                is_young = (
+                    len(values) == 1 and _decode_date(values[0]).created_ms >= young_ms and _MARKER not in values[0]
+                )
+                if versions < start or is_cut or (not is_young and _meets_any_condition(conditions, versions, values)):
+                    yield from rows.scan(max(versions, start), versions_range_end(versions))
+                else:
+                    self.skipped += len(values)
+                if is_cut:
+                    return
+            versions, values = following, [value]
 
 
 def _object_key(versions: bytes) -> str:

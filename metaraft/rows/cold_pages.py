@@ -147,11 +147,10 @@ class ReadTransactionRunner:
         if pages.is_large or now < pages.faults_until or pages.may_stall:  # `is_cold` is inlined for speed
             raise MayBlock
         pages.read_began = now
-        txn, verifier = self.tree.begin()
+        txn, verified = self.tree.begin()
         with txn:
-            rows = VerifyingReader(txn, verifier, now + SLOW_READ_S, pages.check_event_loop_faults)
+            rows = VerifyingReader(txn, verified, now + SLOW_READ_S, pages.check_event_loop_faults)
             result = read(rows, *arguments)
-            verifier.confirm()
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
                 pages.check_event_loop_faults()
@@ -189,10 +188,9 @@ class ReadTransactionRunner:
         # Acquiring an LMDB reader slot needs a lock, which a paused process could hold forever. So slots are reused: a
         # finished transaction keeps its slot, and py-lmdb reuses the transaction that was dropped last.
         del self._finished_transactions[-1:]
-        txn, verifier = self.tree.begin(may_be_cold=True)
+        txn, verified = self.tree.begin(may_be_cold=True)
         with txn:
-            result = self.pages.call_and_record_faults(read, ThreadReader(txn, verifier), *arguments)
-            verifier.confirm()
+            result = self.pages.call_and_record_faults(read, ThreadReader(txn, verified), *arguments)
         self._finished_transactions.append(txn)
         return result
 

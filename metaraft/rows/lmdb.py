@@ -201,11 +201,10 @@ class LmdbReader:
 
     def __init__(self, txn: _Transaction) -> None:
         self._txn = txn
-        self._get = txn.get
         self._cursor: _Cursor | None = None
 
     def get(self, key: bytes) -> bytes | None:
-        stored = self._get(key)
+        stored = self._txn.get(key)
         return None if stored is None else verify_and_strip_checksum(key, stored)
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
@@ -269,6 +268,9 @@ class LmdbRows(LmdbReader):
     def put_local(self, key: bytes, value: bytes) -> None:
         """Write a LOCAL row. Such a row belongs to this member only, and is not included in `set_hash`."""
         self._put(key, append_checksum(key, value), is_new=False)
+
+    def _get(self, key: bytes) -> bytes | None:
+        return self._txn.get(key)
 
     def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:
         return self._txn.put(key, stored, overwrite=not is_new)

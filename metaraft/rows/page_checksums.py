@@ -19,6 +19,8 @@ from awscrt.checksums import crc64nvme
 from cluster.limits import KIB
 from cluster.rpc.shared_memory import SharedMemory, map_passed_file, memory_barrier
 
+CHECKSUM_MASK = 0xFFFFFFFF
+
 _TRANSACTION_BYTES, _ENTRY_BYTES = 8, 4
 
 _GROWTH_BYTES = 64 * KIB  # the entries for 64 MiB of pages
@@ -29,7 +31,7 @@ def page_checksum(page: Buffer) -> int:
 
     CRC32C would miss an outdated row: a row ends in its own CRC32C, so all valid rows of one size add the same to it.
     """
-    return crc64nvme(page) & 0xFFFFFFFF
+    return crc64nvme(page) & CHECKSUM_MASK
 
 
 class PageChecksums:

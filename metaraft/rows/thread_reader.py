@@ -29,7 +29,7 @@ class _ListingTimeout(Exception):
 
 
 class ThreadReader(VerifyingReader):
-    """A row reader for use in a thread, which prefetches the pages ahead of a scan. Its `PageVerifier` must have
+    """A row reader for use in a thread, which prefetches the pages ahead of a scan. Its `VerifiedPages` must have
     `may_be_cold`."""
 
     _read_aheads: defaultdict[bytes, _ReadAhead] | None = None  # during a listing, by the end of each key range
@@ -52,7 +52,7 @@ class ThreadReader(VerifyingReader):
         ahead.rows += 1
         if key >= ahead.due and ahead.rows > _ROWS_BEFORE_READ_AHEAD:
             if ahead.steps is None:
-                ahead.steps = PrefetchingReader(self.pages.tree, self._txn, self.pages.root).follow_listing(stop)
+                ahead.steps = PrefetchingReader(self.pages.tree, self._txn, self.pages.commit.root).follow_listing(stop)
                 next(ahead.steps)
             ahead.due = ahead.steps.send(key)
 

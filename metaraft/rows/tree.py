@@ -33,6 +33,10 @@ MAX_KEY = b"\xff" * 2048
 KEY_OFFSET = PAGE_HEADER.size + NODE_HEADER.size
 """The offset from a node pointer to the node's key. The key's size is in the 16 bits before the key."""
 
+LOWER_WORD, UPPER_WORD, POINTERS_WORD = 10, 11, 12
+"""The indexes of 16-bit words in a page: the size of the pointer array, the offset of the first node, and the first
+pointer."""
+
 FILE_HEADER = struct.Struct("=40xQ6xH32xQQQ")
 """What a commit writes into one of the file's two headers: the root page of the free list, the depth and the root page
 of the tree, the number of the last page, and the transaction id."""
@@ -53,8 +57,6 @@ _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python's only way to ge
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
 _LENGTH = ctypes.c_ssize_t()  # receives the unused length result of `_find_buffer`
 
-type Bisect = Callable[..., int]
-
 type Node = tuple[bytes, bytes | tuple[int, int]]
 """A key in a leaf, with its value, or with the first overflow page and the size of its value."""
 
@@ -66,47 +68,48 @@ page."""
 class BranchPage:
     """A branch page of LMDB's B-tree. Its bytes must be intact: see `parse_branch` for a page that may be damaged."""
 
-    __slots__ = ("_children", "_keys", "_searches", "page", "pointers", "sizes")
+    __slots__ = ("_searches", "children", "keys", "page", "pointers", "sizes")
 
     def __init__(self, page: bytes) -> None:
         view = memoryview(page)
         self.page = page
         self.pointers = view[PAGE_HEADER.size : PAGE_HEADER.size + PAGE_HEADER.unpack_from(page)[3]].cast("H")
         self.sizes = view[KEY_OFFSET - 2 :].cast("H")
-        self._keys: list[bytes] = []
-        self._children: list[int] = []
+        self.keys: list[bytes] = []
+        """Empty until `entries` has parsed the page."""
+        self.children: list[int] = []
         self._searches = 0
 
-    def find_child(self, key: bytes, bisect: Bisect) -> tuple[bytes, int, bytes]:
-        """Return the child page that may contain `key`, as (lower key bound, page number, upper key bound).
+    def child_below(self, limit: bytes) -> tuple[bytes, int, bytes]:
+        """Return the child page for the keys just below `limit`, as (lower key bound, page number, upper key bound).
 
         As in LMDB, the first key of the branch is ignored.
         """
         # The first searches do not parse all keys, because most branches of a large tree are searched only once.
         if self._searches >= _SEARCHES_BEFORE_PARSING:
-            keys = self._keys or self.entries()[0]
-            after = bisect(keys, key, 1, len(keys) - 1)
-            return keys[after - 1], self._children[after - 1], keys[after]
+            keys = self.keys or self.entries()[0]
+            after = bisect_left(keys, limit, 1, len(keys) - 1)
+            return keys[after - 1], self.children[after - 1], keys[after]
         self._searches += 1
         page, pointers, sizes = self.page, self.pointers, self.sizes
-
-        def key_at(at: int) -> bytes:
-            return page[at + KEY_OFFSET : at + KEY_OFFSET + sizes[at >> 1]]
-
-        after = bisect(pointers, key, 1, key=key_at)
-        low = key_at(pointers[after - 1]) if after > 1 else b""
-        high = key_at(pointers[after]) if after < len(pointers) else MAX_KEY
+        low, high, first, after = b"", MAX_KEY, 1, len(pointers)
+        while first < after:
+            at = pointers[middle := first + after >> 1]
+            if (key := page[at + KEY_OFFSET : at + KEY_OFFSET + sizes[at >> 1]]) < limit:
+                low, first = key, middle + 1
+            else:
+                high, after = key, middle
         return low, NODE_HEADER.unpack_from(page, PAGE_HEADER.size + pointers[after - 1])[0], high
 
     def entries(self) -> tuple[list[bytes], list[int]]:
         """Return the separator keys and the page numbers of all children. Child n covers the range from key n to key n
         + 1."""
-        if not self._keys:
+        if not self.keys:
             page, sizes, pointers = self.page, self.sizes, self.pointers.tolist()
-            self._children = [NODE_HEADER.unpack_from(page, PAGE_HEADER.size + at)[0] for at in pointers]
+            self.children = [NODE_HEADER.unpack_from(page, PAGE_HEADER.size + at)[0] for at in pointers]
             keys = [page[at + KEY_OFFSET : at + KEY_OFFSET + sizes[at >> 1]] for at in pointers[1:]]
-            self._keys = [b"", *keys, MAX_KEY]
-        return self._keys, self._children
+            self.keys = [b"", *keys, MAX_KEY]
+        return self.keys, self.children
 
 
 def parse_branch(page: bytes, number: int) -> BranchPage:

@@ -1,43 +1,42 @@
-"""Readers and writers for a member's database that verify each page that LMDB reads for them.
+"""Reads the rows of a member's database from verified copies of its pages (`metaraft.rows.verified_pages`).
 
 A row's checksum shows neither that the row is current, nor that a row which is not found is really absent. The
-checksums of the pages show both (`metaraft.rows.verified_pages`). The owner of a transaction must call `confirm` before
-it uses a result.
+checksums of the pages show both.
 
-Transactions are opened with `buffers`, because only the address of a long value shows which pages it is in.
+LMDB does not search for these rows, because it would read the pages from the file, where they may have changed since
+they were verified. Its transaction only keeps the pages from being overwritten.
 """
 
+import struct
+import sys
 import time
-from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from math import inf
-from operator import attrgetter
-from typing import override
 
 import lmdb
+from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
-from metaraft.rows.checksums import SET_HASH_MODULUS, append_checksum, row_hash, verify_and_strip_checksum
-from metaraft.rows.lmdb import LmdbRows
-from metaraft.rows.schema import Kind
-from metaraft.rows.tree import MAX_KEY
-from metaraft.rows.verified_pages import Leaf, PageVerifier
+from metaraft.rows.checksums import CRC32C_RESIDUE, row_checksum_error
+from metaraft.rows.tree import KEY_OFFSET, LOWER_WORD, MAX_KEY, NODE_HEADER, PAGE_HEADER, POINTERS_WORD
+from metaraft.rows.verified_pages import VerifiedPages
 
-_NODE_BYTES = 12  # at most what a leaf needs for a row besides key and value: header, pointer and padding
-
-_LEAF_ROW_BYTES = 1900  # a row up to this size lies in its leaf; a larger one may have overflow pages
+_NODE_OFFSET = PAGE_HEADER.size
+_unpack_node = NODE_HEADER.unpack_from
 
 
 class VerifyingReader:
-    """Implements `Reader` on one LMDB transaction.
+    """Implements `Reader` on one LMDB read transaction.
 
     The methods raise Corrupt for a wrong checksum of a row (RowRot) or of a page (StoreRot).
     """
 
+    _leaf = b"", b"", b"", memoryview(b"")  # the last leaf's lower and upper key bound, its bytes, and its 16-bit words
+
     def __init__(
         self,
         txn: lmdb.Transaction[memoryview],
-        pages: PageVerifier,
+        pages: VerifiedPages,
         check_at: float = inf,
         check: Callable[[], float] = lambda: inf,
     ) -> None:
@@ -50,163 +49,78 @@ class VerifyingReader:
         self._check = check
         self._txn = txn
 
-    @property
-    def snapshot(self) -> object:
-        """A value that is equal for two readers only if they see the same commit of the same database."""
-        return self.pages.tree.checksums, self._txn.id()
-
     def get(self, key: bytes) -> bytes | None:
-        if time.monotonic() > self.check_at:
-            self.check_at = self._check()
-        return None if (stored := self.get_stored(key)) is None else verify_and_strip_checksum(key, stored)
-
-    def get_stored(self, key: bytes) -> bytes | None:
-        """Return a row's value together with its checksum, which is not verified."""
-        self.pages.leaf_for(key)
-        if (stored := self._txn.get(key)) is None:
-            return None
-        if len(key) + len(stored) > _LEAF_ROW_BYTES:
-            self.pages.verify_value(stored)
-        return stored.tobytes()
+        row = VerifyingReader.first(self, key, key + b"\0")  # a subclass does more in its `first`
+        return None if row is None else row[1]
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
-        self.pages.leaf_from(start)
-        # A used cursor would first read its old page, which is not on the verified path.
-        if not (cursor := self._txn.cursor()).set_range(start):
+        page, pointers, high = self._seek(start)
+        while not pointers:
+            if high >= stop or high is MAX_KEY:
+                return None
+            page, pointers, high = self._seek(high)
+        size, flags, key_bytes = _unpack_node(page, (at := pointers[0]) + _NODE_OFFSET)
+        if (key := page[(at := at + KEY_OFFSET) : at + key_bytes]) >= stop:
             return None
-        found, stored = cursor.item()
-        if (key := found.tobytes()) >= stop:
-            return None
-        if len(key) + len(stored) > _LEAF_ROW_BYTES:
-            self.pages.verify_value(stored)
-        return key, verify_and_strip_checksum(key, stored.tobytes())
+        at += key_bytes + 1 & ~1
+        stored = self._read_long_value(page[at : at + 8], size) if flags else page[at : at + size]
+        if crc32c(key + stored) != CRC32C_RESIDUE:  # `verify_and_strip_checksum` is inlined for speed
+            raise row_checksum_error(key)
+        return key, stored[:-4]
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        leaf, cursor = self.pages.leaf_from(start), self._txn.cursor()
-        for found, stored in cursor if cursor.set_range(start) else ():
-            if time.monotonic() > self.check_at:
-                self.check_at = self._check()
-            if (key := found.tobytes()) >= stop:
-                return
-            if len(key) + len(stored) > _LEAF_ROW_BYTES:
-                self.pages.verify_value(stored)
-            yield key, verify_and_strip_checksum(key, stored.tobytes())
-            if key >= leaf.last:
-                leaf = self.pages.leaf_from(key + b"\0")
+        monotonic = time.monotonic
+        while start < stop and start is not MAX_KEY:
+            page, pointers, start = self._seek(start)
+            for at in pointers:
+                if monotonic() > self.check_at:
+                    self.check_at = self._check()
+                try:
+                    size, flags, key_bytes = _unpack_node(page, at + _NODE_OFFSET)
+                except struct.error:
+                    raise _wrong_pointer_error() from None
+                if (key := page[(key_at := at + KEY_OFFSET) : key_at + key_bytes]) >= stop:
+                    return
+                value_at = key_at + key_bytes + 1 & ~1
+                if flags:
+                    stored = self._read_long_value(page[value_at : value_at + 8], size)
+                else:
+                    stored = page[value_at : value_at + size]
+                if crc32c(key + stored) != CRC32C_RESIDUE:
+                    raise row_checksum_error(key)
+                yield key, stored[:-4]
 
     def split_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
         `Tree.split_keys`)."""
-        return self.pages.tree.split_keys(self.pages.root, start, stop, count)
+        return self.pages.tree.split_keys(self.pages.commit.root, start, stop, count)
+
+    def _seek(self, key: bytes) -> tuple[bytes, memoryview, bytes]:
+        """Return the leaf for a key, the pointers to its rows from that key on, and its upper key bound."""
+        low, high, page, words = self._leaf
+        if not low <= key < high:
+            low, number, high = self.pages.find_leaf(key)
+            words = memoryview(page := self.pages.read_page(number)).cast("H")
+            self._leaf = low, high, page, words
+        # `bisect` would need a Python call for each step.
+        first, after = POINTERS_WORD, (end := POINTERS_WORD + (words[LOWER_WORD] >> 1))
+        try:
+            while first < after:
+                at = words[middle := first + after >> 1] + KEY_OFFSET
+                if page[at : at + words[at - 2 >> 1]] < key:
+                    first = middle + 1
+                else:
+                    after = middle
+        except IndexError:
+            raise _wrong_pointer_error() from None
+        return page, words[first:end], high
+
+    def _read_long_value(self, first_page: bytes, size: int) -> bytes:
+        return self.pages.tree.node_value((int.from_bytes(first_page, sys.byteorder), size), self.pages.read_page)
 
 
-class VerifyingRows(LmdbRows):
-    """Implements `Rows` on one LMDB write transaction.
-
-    `pages` works on the tree of the last commit, whose pages LMDB does not overwrite during this transaction. LMDB
-    copies a page before it changes it, and the copy gets a checksum of its own. So a delete also verifies the
-    neighbouring pages from which LMDB may move rows: that happens if a leaf is less than a quarter full, or if a branch
-    has only one child (`mdb_rebalance` in mdb.c).
-    """
-
-    def __init__(self, txn: lmdb.Transaction[memoryview], set_hash: int, pages: PageVerifier) -> None:
-        super().__init__(txn, set_hash)
-        self._pages = pages
-        self._page_bytes = pages.tree.page_bytes
-        self._first_set_hash = set_hash
-        self._reader = reader = VerifyingReader(txn, pages)
-        vars(self).update(get=reader.get, first=reader.first, scan=reader.scan, _get=reader.get_stored)
-        self._added: dict[Leaf, int] = {}  # the bytes that were inserted into each leaf
-        self._merges = 0.0  # the most children that any branch may have lost
-        self._branch_pages = txn.stat()["branch_pages"]
-        self._outer_leaves: set[Leaf] = set()  # leaves that may have become neighbours through a merge
-
-    def confirm(self, others: Iterable[int] = ()) -> None:
-        """Verify once more all pages that were used since the last call, and the pages `others`."""
-        self._pages.confirm(others, self._outer_leaves)
-        if self._pages.may_have_spilled:
-            self._verify_changed_rows()
-
-    @override
-    def put_local(self, key: bytes, value: bytes) -> None:
-        self._get(key)  # verifies the overflow pages of the old value, which LMDB reads to free them
-        super().put_local(key, value)
-
-    @override
-    def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:
-        leaf, size = self._pages.leaf_for(key), len(key) + len(stored) + _NODE_BYTES
-        added = self._added[leaf] = self._added.get(leaf, 0) + size
-        # A shorter value or a split may leave the leaf almost empty.
-        if not is_new or leaf.used + added > self._page_bytes - 64:
-            leaf.used = 0
-        self._pages.changed_bytes += size
-        return self._txn.put(key, stored, overwrite=not is_new)
-
-    @override
-    def _pop(self, key: bytes) -> bytes | None:
-        if (stored := self._get(key)) is None:
-            return None
-        leaf = self._pages.leaf_for(key)
-        if key >= leaf.last:
-            self._pages.leaf_from(key + b"\0")  # LMDB moves its cursors from the deleted row to the next leaf
-            if key == leaf.last:
-                leaf.last = b""
-        size = len(key) + len(stored) + _NODE_BYTES
-        leaf.used -= size
-        self._pages.changed_bytes += size
-        self._added[leaf] = self._added.get(leaf, 0) + size  # keeps the sum of both an upper bound
-        if 4 * leaf.used > self._page_bytes:
-            self._txn.delete(key)
-        else:
-            self._delete_from_sparse_leaf(key, leaf)
-        return stored
-
-    def _delete_from_sparse_leaf(self, key: bytes, leaf: Leaf) -> None:
-        before = self._txn.stat()
-        if before["branch_pages"] != self._branch_pages:
-            self._merges = inf
-        for neighbour in self._verify_neighbours(leaf.low, leaf.high):
-            neighbour.used = 0
-        for low, high, children in self._pages.branches_above(key):
-            if children - self._merges <= 2:
-                self._pages.leaf_for(low)  # LMDB reads the lowest key below a branch whose first child moves
-                self._verify_neighbours(low, high)
-        self._txn.delete(key)
-        if (after := self._txn.stat())["leaf_pages"] < before["leaf_pages"]:
-            self._merges += 1 if after["branch_pages"] == before["branch_pages"] else inf
-            self._verify_new_neighbours(leaf)
-
-    def _verify_neighbours(self, low: bytes, high: bytes) -> list[Leaf]:
-        """Verify and return the leaves before and after the key range [low, high)."""
-        before = [self._pages.leaf_below(low)] if low else []
-        return before if high == MAX_KEY else [*before, self._pages.leaf_for(high)]
-
-    def _verify_new_neighbours(self, merged: Leaf) -> None:
-        """Verify the leaves around all adjacent verified leaves, because any of those may be part of a merged leaf."""
-        leaves = self._pages.leaves
-        first = last = bisect_right(leaves, merged.low, key=attrgetter("low")) - 1
-        while first > 1 and leaves[first - 1].high == leaves[first].low:
-            first -= 1
-        while last + 1 < len(leaves) and leaves[last].high == leaves[last + 1].low:
-            last += 1
-        self._outer_leaves.update(self._verify_neighbours(leaves[first].low, leaves[last].high))
-
-    def _verify_changed_rows(self) -> None:
-        """Verify that the rows of all used leaves differ from the committed rows by exactly this transaction's changes.
-
-        That replaces the checksums of spilled pages, which are not in the table before the commit.
-        """
-        txn, pages = self._pages.tree.begin(may_be_cold=True)
-        with txn:
-            leaves, committed = self._pages.leaves[1:], VerifyingReader(txn, pages)
-            difference = sum(_sum_rows(self._reader, one) - _sum_rows(committed, one) for one in leaves)
-            pages.confirm()
-        if (self._first_set_hash + difference) % SET_HASH_MODULUS != self.set_hash:
-            raise Corrupt("StoreRot", "the database lacks changes that its open transaction has written")
-
-
-def _sum_rows(rows: VerifyingReader, leaf: Leaf) -> int:
-    found = rows.scan(leaf.low, leaf.high)
-    return sum(row_hash(key, append_checksum(key, value)) for key, value in found if key[0] != Kind.LOCAL)
+def _wrong_pointer_error() -> Corrupt:
+    """Return the error for a leaf that was damaged in memory, before its checksum was computed."""
+    return Corrupt("StoreRot", "a leaf of the database has a wrong pointer")

@@ -60,7 +60,8 @@ from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Ro
 from metaraft.rows.tree import Tree
 from metaraft.rows.uncommitted import UncommittedRows
 from metaraft.rows.verified_pages import VerifiedTree
-from metaraft.rows.verified_rows import VerifyingReader, VerifyingRows
+from metaraft.rows.verified_rows import VerifyingReader
+from metaraft.rows.verified_writes import VerifyingRows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -585,10 +586,9 @@ class Store:
         """Open a read transaction for the duration of the context, and yield a reader of the committed rows. Keep it
         short."""
         with self._track_open_reader() as tree:
-            txn, verifier = tree.begin(may_be_cold=True)
+            txn, pages = tree.begin(may_be_cold=True)
             with txn:
-                yield VerifyingReader(txn, verifier)
-                verifier.confirm()
+                yield VerifyingReader(txn, pages)
 
     def release_dead_readers(self) -> bool:
         """Free the LMDB reader slots of processes that have died, and return whether any of them was in a

@@ -24,8 +24,9 @@ from metaraft.rows.lmdb import open_file_read_only, translate_lmdb_errors, used_
 from metaraft.rows.page_checksums import PageChecksums, page_checksum
 from metaraft.rows.schema import APPLIED_KEY
 from metaraft.rows.tree import FILE_HEADER, OVERFLOW, PAGE_HEADER, Tree
-from metaraft.rows.verified_pages import PageVerifier, VerifiedTree, wrong_checksum_error
-from metaraft.rows.verified_rows import VerifyingRows
+from metaraft.rows.used_pages import UsedPages
+from metaraft.rows.verified_pages import VerifiedTree, wrong_checksum_error
+from metaraft.rows.verified_writes import VerifyingRows
 from metaraft.storage.checksum_file import ChecksumFile
 from metaraft.storage.page_check import compute_checksums, verify_all_pages, verify_commit
 from metaraft.storage.stamp import SMALL_DATABASE_BYTES_MAX
@@ -67,7 +68,7 @@ class PageTracker:
         """Begin a write transaction on rows with this set hash."""
         txn = self.tree.env.begin(write=True, buffers=True)
         try:
-            self._pages = pages = self._verifier(txn.id() - 1)
+            self._pages = pages = self._pages_of(txn.id() - 1)
             oldest = self._free.pages[:_OLDEST_FREE_LIST_PAGES]
             self._oldest_free = [*map(pages.read_page, oldest)], [*map(self.tree.place_of, oldest)]
             return txn, VerifyingRows(txn, set_hash, pages)
@@ -116,17 +117,17 @@ class PageTracker:
             if loaded < transaction:
                 verify_commit(self.tree, transaction, *self._enter_next_commit())
             # Another history of commits may have an equal header, but differs in the row with the applied index.
-            self._verifier(transaction).leaf_for(APPLIED_KEY)
+            self._pages_of(transaction).leaf_for(APPLIED_KEY)
         except Corrupt:
             return False
         return True
 
-    def _verifier(self, transaction: int) -> PageVerifier:
-        return PageVerifier(self.tree, self.tree.verify_header(transaction), may_be_cold=True)
+    def _pages_of(self, transaction: int) -> UsedPages:
+        return UsedPages(self.tree, self.tree.verify_header(transaction))
 
     def _read_free_list(self) -> None:
         transaction = self.tree.checksums.transaction
-        self._pages = self._verifier(transaction)  # for the commit on which the next write transaction builds
+        self._pages = self._pages_of(transaction)  # for the commit on which the next write transaction builds
         self._free = FreeList(self.tree, transaction, self._pages.read_page)
 
     def _enter_next_commit(self) -> tuple[set[int], set[int]]:

@@ -49,6 +49,7 @@ from metaraft.rows.schema import (
     versions_prefix,
 )
 from metaraft.rows.thread_reader import ThreadReader
+from metaraft.rows.tree import MAX_KEY
 from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.machine import apply_as_dry_run
 
@@ -148,9 +149,9 @@ def prefetch_batches(readers: ReadTransactionRunner, batches: Iterable[DecodedBa
 
 def _read_ignoring_errors(readers: ReadTransactionRunner, read: Callable[[Reader], None]) -> None:
     with suppress(Exception):
-        txn, verifier = readers.tree.begin(may_be_cold=True)
+        txn, pages = readers.tree.begin(may_be_cold=True)
         with txn:
-            readers.pages.call_and_record_faults(read, ThreadReader(txn, verifier))
+            readers.pages.call_and_record_faults(read, ThreadReader(txn, pages))
 
 
 def _run_prefetch_jobs(rows: Reader, jobs: Iterable[_PrefetchJob]) -> None:
@@ -158,14 +159,14 @@ def _run_prefetch_jobs(rows: Reader, jobs: Iterable[_PrefetchJob]) -> None:
         if isinstance(job, Envelope):
             _dry_run_command(rows, job)
         else:
-            rows.first(job, job)
+            rows.first(job, MAX_KEY)
 
 
 def _dry_run_command(rows: Reader, envelope: Envelope) -> None:
     with suppress(Exception):  # may fail: the command is not validated, and these rows may be older than it assumes
         apply_as_dry_run(overlay := DryRunOverlay(rows, {}), envelope.space, envelope.command)
         for key in overlay.written:
-            rows.first(key, key)
+            rows.first(key, MAX_KEY)
 
 
 def _list_prefetch_jobs(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_PrefetchJob]:

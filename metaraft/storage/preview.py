@@ -54,12 +54,11 @@ class InMemoryPreview:
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
         with translate_lmdb_errors(directory):
-            self._txn, self._pages = tree.begin()
-            self.rows = _OverlayRows(VerifyingReader(self._txn, self._pages))
+            self._txn, pages = tree.begin()
+            self.rows = _OverlayRows(VerifyingReader(self._txn, pages))
             stored = read_applied_index_row(self.rows)
             self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)
-            self._confirm_pages()
 
     def close(self) -> None:
         self._txn.abort()
@@ -77,7 +76,6 @@ class InMemoryPreview:
                     self.machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
                 self.applied, self._term = entry.index, entry.term
             self.machine.flush()
-            self._confirm_pages()
 
     @property
     def membership(self) -> Membership:
@@ -119,13 +117,7 @@ class InMemoryPreview:
     def run_query(self, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` on this view. Raises Refused (BadQuery) if the query is invalid."""
         with translate_lmdb_errors(self._directory):
-            answer = dispatch.run_query(self.rows, query, self._scan_rows_max)
-            self._confirm_pages()
-            return answer
-
-    def _confirm_pages(self) -> None:
-        self._pages.confirm()
-        self._pages.forget_leaves()
+            return dispatch.run_query(self.rows, query, self._scan_rows_max)
 
 
 def _write_compact_copy(env: lmdb.Environment, file: Path) -> None:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import lmdb
 import msgspec
 import trio
 
@@ -35,7 +36,7 @@ from metaraft.rows.lmdb import DATA_FILE, translate_lmdb_errors
 from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import Kind
 from metaraft.rows.tree import MAX_KEY
-from metaraft.rows.verified_pages import VerifiedTree
+from metaraft.rows.verified_pages import VerifiedPages, VerifiedTree
 from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.inspect import AppliedRow, ScrubBookmark, set_hash_mismatch_error, set_hash_to_bytes
@@ -200,12 +201,12 @@ class Scrub:
                 if not self._tally.position:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
                 self._tree.preload_roots()
-                txn, verifier = self._tree.begin(may_be_cold=True)
+                txn, pages = self._tree.begin(may_be_cold=True)
                 self._tally.begin_row_range()
             with txn, self._read_ahead:
                 faults = cold_pages.count_major_faults()
                 position, rows, total = _verify_rows_until(
-                    VerifyingReader(txn, verifier), self._tally.position, time.perf_counter() + seconds
+                    txn, pages, self._tally.position, time.perf_counter() + seconds
                 )
                 # The pages just read were not cached, so prefetch the next pages during the scrub's pause.
                 if position is not None and cold_pages.count_major_faults() > faults:
@@ -286,15 +287,17 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _verify_rows_until(reader: VerifyingReader, position: bytes, until: float) -> tuple[bytes | None, int, int]:
+def _verify_rows_until(
+    txn: lmdb.Transaction[memoryview], pages: VerifiedPages, position: bytes, until: float
+) -> tuple[bytes | None, int, int]:
     """Verify rows from the key `position` on, until the time `until`.
 
     Return the next key (None at the end of the database), the number of rows, and the sum of their hashes.
     """
     rows = total = 0
-    for key, value in reader.scan(position, MAX_KEY):
-        # The lookup detects a page that was damaged in memory, before its checksum was computed.
-        if (stored := reader.get_stored(key)) is None or stored[:-4] != value:
+    for key, value in VerifyingReader(txn, pages).scan(position, MAX_KEY):
+        # LMDB's lookup detects a page that was damaged in memory, before its checksum was computed.
+        if (stored := bytes(txn.get(key) or b""))[:-4] != value or not stored:
             raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")
         if key[0] != Kind.LOCAL:
             total += row_hash(key, stored)

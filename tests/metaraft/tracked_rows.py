@@ -61,9 +61,7 @@ class Tracked:
         with translate_lmdb_errors(self.file):
             txn, pages = self.tree.begin()
             with txn:
-                answer = ask(VerifyingReader(txn, pages))
-                pages.confirm()
-        return answer
+                return ask(VerifyingReader(txn, pages))
 
     def all_rows(self):
         return self.read(lambda rows: dict(rows.scan(b"\1", MAX_KEY)))

@@ -47,7 +47,7 @@ from metaraft.raft.log import Entry
 from metaraft.raft.messages import VoteResponse
 from metaraft.rows.page_checksums import page_checksum
 from metaraft.rows.tree import LEAF, PAGE_HEADER
-from metaraft.rows.verified_pages import PageVerifier
+from metaraft.rows.verified_pages import VerifiedPages
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 
@@ -278,25 +278,18 @@ def _(*_: Any) -> bool:
     return False
 
 
-@_whole_product_mutant("believes a damaged page", PageVerifier, "verify_page", "corruption", "one-folder damaged-page")
+@_whole_product_mutant("believes a damaged page", VerifiedPages, "reject_page", "corruption", "one-folder damaged-page")
 def _(*_: Any) -> None:
     """no page of the database is compared with its checksum, so a corrupt row count makes a row seem absent"""
 
 
-@_whole_product_mutant("believes an outdated leaf", PageVerifier, "_verify_path", "corruption", "one-folder lost-write")
-def _(original: Any, self: PageVerifier, *arguments: Any) -> Any:
+@_whole_product_mutant("believes an outdated leaf", VerifiedPages, "read_page", "corruption", "one-folder lost-write")
+def _(original: Any, self: VerifiedPages, number: int) -> Any:
     """any well-formed leaf counts as current, although the drive may have lost its last write"""
-
-    def accept_leaf(number: int, page: bytes) -> None:
-        if PAGE_HEADER.unpack_from(page)[:3:2] == (number, LEAF) and not self.tree.checksums.entries.readonly:
-            self.tree.checksums.entries[number] = page_checksum(page)
-        PageVerifier.verify_page(self, number, page)
-
-    vars(self)["verify_page"] = accept_leaf
-    try:
-        return original(self, *arguments)
-    finally:
-        del vars(self)["verify_page"]
+    page, entries = self.tree.read_page(number, self.commit.root[2]), self.tree.checksums.entries
+    if PAGE_HEADER.unpack_from(page)[:3:2] == (number, LEAF) and not entries.readonly:
+        entries[number] = page_checksum(page)
+    return original(self, number)
 
 
 @_whole_product_mutant(

@@ -181,7 +181,7 @@ def test_a_database_is_sampled_evenly_and_a_young_row_takes_few_calls(tmp_path):
             sys.setprofile(None)
     store.close()
     assert (page.versions, page.skipped, page.next_after) == ((), 1500, (keys[1499], None))
-    assert next(calls) < 7.2 * page.skipped  # more than half of them verify the row and its page
+    assert next(calls) < 3.2 * page.skipped
 
 
 @pytest.mark.parametrize("before_ms", [0, ALWAYS_MS])

@@ -9,10 +9,13 @@ from operator import methodcaller
 from random import Random
 
 import pytest
+from awscrt.checksums import crc64nvme
 
 from cluster.errors import Corrupt
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.tree import PAGE_HEADER, Tree
+from metaraft.rows.page_checksums import page_checksum
+from metaraft.rows.tree import MAX_KEY, PAGE_HEADER
+from metaraft.rows.verified_rows import VerifyingReader
 from tests.metaraft.tracked_rows import PAGE, Tracked, create, overwrite, page_of
 
 ROWS = [(b"key-%02d." % number, bytes([number]) * (PAGE // 4096 * 344 - 44)) for number in range(40)]
@@ -46,10 +49,16 @@ def test_each_read_is_right_or_fails_whichever_key_is_damaged(database):
 
 def test_a_writer_awaits_pages_without_the_gil_before_it_copies_them(database, monkeypatch):
     """A copy of a cold page would stop the heartbeats of the member."""
-    awaited, copied, copy = [], [], Tree.read_page
+    awaited, copied = [], []
+
+    def record_copy(page):
+        copied.append(PAGE_HEADER.unpack_from(page)[0])
+        assert copied[-1] in awaited
+        return crc64nvme(page)
+
     with database.writing(commits=False) as writer:
         monkeypatch.setattr("metaraft.rows.tree.sha256", lambda page: awaited.append(PAGE_HEADER.unpack_from(page)[0]))
-        monkeypatch.setattr(Tree, "read_page", lambda tree, *page: copied.append(page[0]) or copy(tree, *page))
+        monkeypatch.setattr("metaraft.rows.verified_pages.crc64nvme", record_copy)
         for key, _ in ROWS[11:21]:
             writer.delete(key)
     assert [number for number in awaited if number in copied] == copied
@@ -57,9 +66,16 @@ def test_a_writer_awaits_pages_without_the_gil_before_it_copies_them(database, m
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_writer_agrees_with_rows_in_memory(database, seed):
+def test_writers_and_readers_agree_with_rows_in_memory(database, seed):
     random, model = Random(seed), MemoryRows()
     keys = [bytes([kind, number]) + tail for kind in (1, 2, 3) for number in range(25) for tail in (b"", b"\0")]
+
+    def compare(reader):
+        for key in random.choices(keys, k=50):
+            stop = random.choice([key, key + b"\0", bytes([key[0] + 1]), random.choice(keys), MAX_KEY + b"\0"])
+            assert (reader.get(key), reader.first(key, stop)) == (model.get(key), model.first(key, stop))
+            assert [*reader.scan(key, stop)] == [*model.scan(key, stop)]
+
     for row in ROWS:
         model.put(*row)
     for _ in range(15):
@@ -75,6 +91,7 @@ def test_a_writer_agrees_with_rows_in_memory(database, seed):
                 for rows in (writer, model) if random.random() < 0.7 else ():
                     getattr(rows, write)(key, *values)
             assert ([*writer.scan(b"\1", b"l")], writer.set_hash) == (model.items(), model.set_hash)
+        database.read(compare)
 
 
 @pytest.mark.parametrize(
@@ -99,14 +116,76 @@ def lose_last_row(database, key):
     overwrite(database.file, number, page[:20] + bytes([page[20] - 2]))
 
 
-def test_a_page_that_changes_during_a_read_fails_that_read(database):
+def test_a_page_that_changes_during_a_read_does_not_change_its_result(database):
     def read_twice(rows):
-        assert [*rows.scan(b"k", b"l")] == ROWS
+        assert rows.get(ROWS[0][0]) == ROWS[0][1]
         lose_last_row(database, ROWS[1][0])
-        assert [*rows.scan(b"k", b"l")] != ROWS
+        return [*rows.scan(b"k", b"l")]
 
+    assert database.read(read_twice) == ROWS
     with pytest.raises(Corrupt, match="not what was last written"):
-        database.read(read_twice)
+        database.all_rows()
+
+
+def test_a_page_that_changes_during_a_write_fails_that_write(database):
+    with pytest.raises(Corrupt, match="not what was last written"), database.writing() as writer:  # noqa: PT012
+        assert [*writer.scan(b"k", b"l")] == ROWS
+        lose_last_row(database, ROWS[1][0])
+        assert [*writer.scan(b"k", b"l")] != ROWS
+
+
+def test_a_change_after_a_confirmation_has_its_leaf_confirmed_again(database):
+    with pytest.raises(Corrupt, match="not what was last written"), database.writing(commits=False) as writer:  # noqa: PT012
+        writer.get(key := ROWS[15][0] + b"+")
+        writer.confirm()
+        lose_last_row(database, ROWS[15][0])
+        writer.insert(key, b"")
+
+
+def test_only_the_event_loop_uses_its_copy_of_a_damaged_branch(database):
+    """A scrub must find the damage, even if no commit follows."""
+    assert database.all_rows() == dict(ROWS)
+    overwrite(database.file, root := database.read(lambda rows: rows.pages.commit.root[1]), bytes(PAGE))
+    assert database.all_rows() == dict(ROWS)
+    txn, pages = database.tree.begin(may_be_cold=True)
+    with txn, pytest.raises(Corrupt, match=f"page {root} "):
+        VerifyingReader(txn, pages).get(ROWS[0][0])
+
+
+def test_the_copy_of_a_branch_is_not_used_for_a_later_page_with_the_same_checksum(database):
+    reused, rows = 0, dict(ROWS)
+    for key, _ in ROWS:
+        with database.writing() as writer:
+            writer.put(key, value := rows[key][::-1] + b"+")
+        rows[key] = value
+        for number, branch in database.tree.verified_branches.items():
+            reused += branch.checksum != database.tree.checksums.entries[number]
+            branch.checksum = database.tree.checksums.entries[number]
+        assert database.all_rows() == rows
+    assert reused
+
+
+def test_a_lost_header_does_not_return_a_reader_to_the_commit_that_it_read_last(database):
+    assert database.all_rows() == dict(ROWS)
+    before = database.file.read_bytes()
+    for value in b"second", b"third":
+        with database.writing() as writer:
+            writer.put(ROWS[0][0], value)
+    overwrite(database.file, number := database.tree.checksums.transaction & 1, page_of(before, number))
+    with pytest.raises(Corrupt):
+        database.all_rows()
+
+
+@pytest.mark.parametrize("pointer", [0, 5, 10])
+def test_a_wrong_pointer_in_a_leaf_with_a_right_checksum_counts_as_damage(database, pointer):
+    """Memory may damage a page before its checksum is computed."""
+    number = database.read(lambda rows: rows.pages.find_leaf(ROWS[15][0])[1])
+    page, at = page_of(database.file.read_bytes(), number), PAGE_HEADER.size + 2 * pointer
+    overwrite(database.file, number, page := page[:at] + b"\xfe\xff" + page[at + 2 :])
+    database.tree.checksums.entries[number] = page_checksum(page)
+    for read in lambda rows: [*rows.scan(b"k", b"l")], lambda rows: [rows.get(key) for key, _ in ROWS]:
+        with pytest.raises(Corrupt, match="wrong pointer"):
+            database.read(read)
 
 
 def test_deletions_take_no_rows_from_a_damaged_neighbour(database):
@@ -123,21 +202,20 @@ def test_a_delete_from_a_full_leaf_reads_no_neighbour(database):
 
 
 def test_deleting_the_last_row_of_a_leaf_verifies_the_leaf_to_which_cursors_move(database):
-    last = database.read(lambda rows: rows.pages.leaf_for(ROWS[15][0]).last)
-    following = database.read(lambda rows: rows.pages.leaf_from(last + b"\0").number)
+    high = database.read(lambda rows: rows.pages.find_leaf(ROWS[15][0])[2])
+    last = max(key for key, _ in ROWS if key < high)
+    following = database.read(lambda rows: rows.pages.find_leaf(high)[1])
     overwrite(database.file, following, bytes(PAGE))
     with database.writing(commits=False) as writer, pytest.raises(Corrupt, match=f"page {following} "):
         writer.delete(last)
 
 
 def test_a_lookup_does_not_depend_on_the_page_of_the_lookup_before(database):
-    def read(rows):
-        assert rows.first(ROWS[15][0], b"l") == ROWS[15]
-        rows.pages.confirm()
-        overwrite(database.file, rows.pages.leaves[1].number, bytes(PAGE))
-        return rows.first(ROWS[-1][0], b"l")
-
-    assert database.read(read) == ROWS[-1]
+    with database.writing(commits=False) as writer:
+        assert writer.first(ROWS[15][0], b"l") == ROWS[15]
+        writer.confirm()
+        overwrite(database.file, writer._pages.leaves[1].number, bytes(PAGE))
+        assert writer.first(ROWS[-1][0], b"l") == ROWS[-1]
 
 
 def test_a_header_with_an_address_is_refused_and_not_followed(tmp_path):

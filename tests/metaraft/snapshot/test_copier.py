@@ -199,7 +199,7 @@ def test_a_listing_reads_ahead_within_its_range_unless_it_jumps(tmp_path, monkey
     with Tracked(tmp_path) as database:
         txn, pages = database.tree.begin()
         rows, stop = ThreadReader(txn, pages), b"\1" + (1500).to_bytes(4)
-        leaves = [leaf for leaf in pages.tree.leaves(pages.root, b"") if leaf[0] < stop]
+        leaves = [leaf for leaf in pages.tree.leaves(pages.commit.root, b"") if leaf[0] < stop]
 
         def list_rows(_rows_max):
             for key in (b"\1" + number.to_bytes(4) for number in range(0, 1500, 10 * leaves_per_jump or 1)):
@@ -339,7 +339,8 @@ async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alo
             leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
             (start, _), *_, (stop, _) = some = leaves[2:-2]
             assert list(ThreadReader(txn, pages).scan(start, stop))
-    assert set() < requested & {number for _, number in leaves} <= {number for _, number in some[:-1]}
+    # Read-ahead begins after the first two leaves, so that a short scan requests nothing.
+    assert requested & {number for _, number in leaves} == {number for _, number in some[2:-1]}
 
 
 async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path, autojump_clock):

@@ -380,7 +380,7 @@ async def test_no_copy_with_a_page_whose_write_was_lost_is_accepted(tmp_path, ke
 def test_an_error_that_a_changing_page_causes_counts_as_damage(tmp_path, monkeypatch):
     def apply_on_changing_page(_batch):
         store._rows.get(APPLIED_KEY)
-        overwrite_page(tmp_path / "s" / DATA_FILE, store._tracker._pages.root[1], bytes(PAGE))
+        overwrite_page(tmp_path / "s" / DATA_FILE, store._tracker._pages.commit.root[1], bytes(PAGE))
         raise AssertionError
 
     with closing(new_store(tmp_path / "s")) as store:

@@ -14,7 +14,7 @@ from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
 from cluster.limits import GIB
-from metaraft.rows import page_checksums, verified_pages
+from metaraft.rows import page_checksums, used_pages
 from metaraft.rows.checksums import append_checksum
 from metaraft.rows.lmdb import LmdbReader, LmdbRows, open_environment
 from metaraft.rows.page_checksums import PageChecksums, page_checksum
@@ -244,7 +244,7 @@ def test_a_commit_is_not_read_before_it_is_in_the_table(file):
 
 
 def test_a_transaction_that_may_spill_compares_its_rows_with_its_changes(file, monkeypatch):
-    monkeypatch.setattr(verified_pages, "UNSPILLED_PAGES_MAX", 0)
+    monkeypatch.setattr(used_pages, "UNSPILLED_PAGES_MAX", 0)
     rng, rows = Random(1), dict(ROWS)
     with Tracked(file.parent) as database:
         for _ in range(10):
