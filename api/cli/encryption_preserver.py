@@ -4,9 +4,11 @@ As in S3, the cluster encrypts a new object according to the request or the buck
 requests the source object's encryption whenever that is stronger than the bucket's default.
 """
 
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from copy import copy
+from typing import Any, Self
 
 from api.cli.output import print_message
 from api.client import objects
@@ -20,6 +22,16 @@ from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.encryption import BucketEncryption
 
 
+class _Learned:
+    """The state that the threads of one command share."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.default: BucketEncryption | None = None
+        self.has_read_default = False
+        self.printed_warnings: set[str] = set()
+
+
 class EncryptionPreserver:
     """Chooses the encryption for objects that are copied or rewritten into a bucket. Prints one note about each result
     that may surprise the user."""
@@ -27,9 +39,13 @@ class EncryptionPreserver:
     def __init__(self, client: Client, bucket: str) -> None:
         self._client = client
         self._bucket = bucket
-        self._default: BucketEncryption | None = None
-        self._has_read_default = False
-        self._printed_warnings: set[str] = set()
+        self._learned = _Learned()
+
+    def using(self, client: Client) -> Self:
+        """Return a preserver for another thread, which shares what this one has read and printed."""
+        other = copy(self)
+        other._client = client
+        return other
 
     def encryption_headers(self, target: Name, source: Name | None = None) -> dict[str, str]:
         """Return the encryption headers to add for `target`, which is a copy or a new version of the object `source`.
@@ -99,11 +115,13 @@ class EncryptionPreserver:
 
     def _default_encryption(self, target: Name) -> BucketEncryption | None:
         """Return the bucket's default encryption, or None if the caller may not write with that default."""
-        if not self._has_read_default:
-            with self._without_options():
-                self._default = self._read_setting() or self._default_of_empty_upload(target)
-            self._has_read_default = True
-        return self._default
+        learned = self._learned
+        with learned.lock:
+            if not learned.has_read_default:
+                with self._without_options():
+                    learned.default = self._read_setting() or self._default_of_empty_upload(target)
+                learned.has_read_default = True
+        return learned.default
 
     def _read_setting(self) -> BucketEncryption | None:
         with suppress_refused("AccessDenied"):
@@ -131,6 +149,7 @@ class EncryptionPreserver:
             self._client.encryption = options
 
     def _warn_once(self, line: str) -> None:
-        if line not in self._printed_warnings:
-            self._printed_warnings.add(line)
-            print_message(escape_for_terminal(line))
+        with self._learned.lock:
+            if line not in self._learned.printed_warnings:
+                self._learned.printed_warnings.add(line)
+                print_message(escape_for_terminal(line))

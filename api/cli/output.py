@@ -43,6 +43,8 @@ class SkippedObjects:
         except TrilithError as error:
             if isinstance(error, Unavailable) and error.code not in _PER_OBJECT_ERROR_CODES:
                 raise
+            if error.code in ("NoSuchBucket", "InvalidBucketName"):
+                raise
             if exit_code(error) == CommandExit.UNAUTHORISED and error.code != "AccessDenied":
                 raise
             self.errors[name] = error

@@ -22,7 +22,7 @@ _WRONG_KEY_CODES = ("InvalidRequest", "WrongCustomerKey")
 """The error codes that indicate that an object is not encrypted with the client's SSE-C key."""
 
 
-def make_object_lookup(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
+def make_object_lookup(client: Client, target: Name) -> Callable[[Client, Name], ObjectEntry | None]:
     """Return a function that looks up an object under the prefix `target`. Raises Refused (NoSuchBucket).
 
     The function returns None for a missing object, and for every object if the user may not list keys.
@@ -37,10 +37,10 @@ def make_object_lookup(client: Client, target: Name) -> Callable[[Name], ObjectE
     except Refused as error:
         if error.code != "AccessDenied":
             raise
-        return lambda _: None
+        return lambda *_: None
     there = {entry.key: entry for entry in page.objects}
 
-    def find(name: Name) -> ObjectEntry | None:
+    def find(client: Client, name: Name) -> ObjectEntry | None:
         if not page.cursor:
             return there.get(name.key)
         with suppress_refused("NoSuchKey", "AccessDenied", *_WRONG_KEY_CODES):

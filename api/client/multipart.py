@@ -47,7 +47,7 @@ class UploadOptions:
     """
 
     part_bytes: int | None = None
-    jobs: int = JOBS
+    jobs: int | None = None
     resume: bool = True
 
 
@@ -122,7 +122,7 @@ def upload_file_in_parts(
         sender = PartUploader(access, opened.fileno(), upload, meter)
         meter.start(target.key, info.st_size)
         try:
-            sender.run(wanted, options.jobs)
+            sender.run(wanted, options.jobs or JOBS)
             _refuse_changed_file(file, opened, info)
             stored = _complete_upload(client, upload, sender.etags)
         except BaseException as error:

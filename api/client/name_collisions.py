@@ -33,11 +33,7 @@ class NameCollisionGuard:
             first = self._claimed.get(composed := _to_nfc(str(path)))
             with suppress(PermissionError):  # a folder may be writable but not listable
                 if first != name and os.path.lexists(path) and not self._is_path_listed_as_spelled(path, first):
-                    raise Refused(
-                        "UnsafeKey",
-                        f"{path} exists in another spelling, which this file system treats as the same name; "
-                        "move that file or folder, or download the object separately: trilith get BUCKET/KEY FILE",
-                    )
+                    raise name_collision_error(path)
             self._claimed.setdefault(composed, name)
 
     def _is_path_listed_as_spelled(self, path: Path, first: str | None) -> bool:
@@ -52,6 +48,15 @@ class NameCollisionGuard:
         if _to_nfc(path.name) not in self._listed.get(folder, ()):
             self._listed[folder] = {*map(_to_nfc, os.listdir(folder))}
         return _to_nfc(path.name) in self._listed[folder]
+
+
+def name_collision_error(path: Path) -> Refused:
+    """Return the error for a path that already belongs to a file with another spelling."""
+    return Refused(
+        "UnsafeKey",
+        f"{path} exists in another spelling, which this file system treats as the same name; "
+        "move that file or folder, or download the object separately: trilith get BUCKET/KEY FILE",
+    )
 
 
 def fold_case_and_unicode(path: Path) -> str:

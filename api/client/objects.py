@@ -8,6 +8,7 @@ import contextlib
 import hashlib
 import os
 import sys
+import threading
 from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +19,7 @@ from typing import Any, BinaryIO, cast
 lazy from awscrt.checksums import crc64nvme
 
 from api.client.http import ATTEMPTS, Client, Response, decode
+from api.client.name_collisions import name_collision_error
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import ProgressMeter
@@ -25,6 +27,8 @@ from api.runtime.http.content_check import CHECK_CONTENT
 from api.runtime.http.content_types import guess_content_type
 from cluster.disk import sync_file
 from cluster.errors import Corrupt, Refused, Unavailable
+
+_renaming = threading.Lock()
 
 
 def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, headers: dict[str, str]) -> dict[str, Any]:
@@ -83,10 +87,11 @@ class _HashingProgressReader:
         return piece
 
 
-def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter) -> int:
+def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter, *, is_new: bool = False) -> int:
     """Download an object to a temporary file, check and sync it, and rename it to `file`. Returns the size.
 
-    Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced.
+    Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced. With `is_new`,
+    raises Refused (UnsafeKey) if the file exists by now, because a parallel download has another spelling of its name.
     """
     if file.is_dir():
         raise Refused("NotAFile", f"{file} is a folder; specify the path of a file")
@@ -104,7 +109,10 @@ def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter) -> 
             if sys.platform != "win32" and file.exists():
                 os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
             sync_file(opened)
-        os.replace(temporary, file)
+        with _renaming:
+            if is_new and os.path.lexists(file):
+                raise name_collision_error(file)
+            os.replace(temporary, file)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)

@@ -23,10 +23,14 @@ lazy import trilith
 lazy from api.cli.main import main as root_command
 lazy from api.cli.objects.equal_files import stat_for_fingerprint
 lazy from api.cli.objects.objects import fetch_objects_into_folder
+lazy from api.cli.objects.transfers import Transfers
 lazy from api.cli.output import SkippedObjects
 lazy from api.cli.times import parse_time
 lazy from api.client import multipart
+lazy from api.client.endpoint import ConnectionSettings
+lazy from api.client.name_collisions import name_collision_error
 lazy from api.client.names import Name
+lazy from api.client.progress import ProgressMeter
 lazy from api.client.resume_state import open_resume_file, uploads_folder
 lazy from cluster.errors import suppress_refused
 
@@ -78,12 +82,14 @@ def check_help_and_refusals():
 def check_files(platform):
     """The parts of a transfer that depend on the system."""
 
-    def write(key, file):
-        file.parent.mkdir(parents=True, exist_ok=True)
+    def write(key, file, _client, _meter, *, is_new):
+        if is_new and file.exists():
+            raise name_collision_error(file)
         file.write_bytes(key.encode())
 
     keys, skipped = {*ALIKE, *NOT_ON_WINDOWS}, SkippedObjects()
-    fetch_objects_into_folder(sorted(keys), "", Path("names"), skipped, write)
+    with Transfers(ConnectionSettings("http://localhost", "", ""), 1, ProgressMeter(None), skipped) as transfers:
+        fetch_objects_into_folder(dict.fromkeys(sorted(keys), 1), "", Path("names"), transfers, write, lambda _: None)
     assert contents("names") == {key: key.encode() for key in keys - {*skipped.errors}}
     assert {*skipped.errors} - {*ALIKE[1::2]} == {*(NOT_ON_WINDOWS if platform == "win32" else ())}
 

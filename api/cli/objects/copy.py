@@ -7,6 +7,7 @@ an existing bucket. If it is also a local path, it is refused, because either gu
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Literal
 
 import click
@@ -21,6 +22,7 @@ from api.cli.objects.objects import (
     require_objects_below_prefix,
     upload,
 )
+from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
 from api.cli.options import (
     SelectedCluster,
     partial_name_option,
@@ -30,9 +32,9 @@ from api.cli.options import (
     version_option,
     warn,
 )
-from api.cli.output import print_json, print_message
+from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
-from api.client import listings, multipart, names, objects, parts
+from api.client import listings, multipart, names, objects
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.paths import bucket_path
@@ -57,6 +59,8 @@ _MISSING_BUCKET_CODES = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
     is_flag=True,
     help="Give the copy the target bucket's default encryption, even if that is weaker than the source's.",
 )
+@jobs_option
+@quiet_option
 @encryption_options(writes=True, copies=True)
 @uses_object_port
 def cp(
@@ -67,6 +71,8 @@ def cp(
     version: str | None,
     storage_class: str,
     no_encrypt: bool,
+    jobs: int | None,
+    quiet: bool,
     encryption: dict[str, str],
     cluster: SelectedCluster,
     as_json: bool,
@@ -83,6 +89,7 @@ def cp(
     local path. A name that begins with ./ or / is always a file, and - is standard input or output.
 
     With --recursive, copying BUCKET/a/ to BUCKET/b turns a/x into b/x. Without the trailing slash, a/x becomes b/a/x.
+    If a file fails, the others are still copied, and the exit code is 8.
 
     To make an old version the current one again, copy it onto its own name:
 
@@ -102,16 +109,34 @@ def cp(
             raise click.UsageError(
                 f"{source!r} is a file; --version-id and --source-customer-key are for objects, as is --partial-name"
             )
-        options = multipart.UploadOptions(None, parts.JOBS, resume=True)
+        options = multipart.UploadOptions(None, jobs, resume=True)
         upload(
-            access, source, target, None, options, recursive=recursive, as_json=as_json, keeps_encryption=not no_encrypt
+            access,
+            source,
+            target,
+            None,
+            options,
+            recursive=recursive,
+            as_json=as_json,
+            quiet=quiet,
+            keeps_encryption=not no_encrypt,
         )
     elif direction == "download":
         if storage_class or has_source_key or any("customer" not in header.lower() for header in encryption):
             raise click.UsageError(
                 f"{target!r} is a file; a download accepts no storage class or encryption option except --customer-key"
             )
-        download(access, source, target, version, recursive=recursive, is_partial=is_partial, as_json=as_json)
+        download(
+            access,
+            source,
+            target,
+            version,
+            jobs,
+            recursive=recursive,
+            is_partial=is_partial,
+            as_json=as_json,
+            quiet=quiet,
+        )
     else:
         with _explain_missing_bucket(plain, source, target):
             _copy_inside_store(
@@ -119,10 +144,12 @@ def cp(
                 source,
                 target,
                 version,
+                jobs,
                 keeps_encryption=not no_encrypt,
                 recursive=recursive,
                 is_partial=is_partial,
                 as_json=as_json,
+                quiet=quiet,
             )
 
 
@@ -215,38 +242,50 @@ def _copy_inside_store(
     source: str,
     target: str,
     version: str | None,
+    jobs: int | None,
     *,
     keeps_encryption: bool,
     recursive: bool,
     is_partial: bool,
     as_json: bool,
+    quiet: bool,
 ) -> None:
-    copied: list[dict[str, Any]] = []
-    pairs: list[tuple[names.Name, names.Name]] = []
+    copied: list[tuple[names.Name, names.Name, dict[str, Any]]] = []
+    skipped = SkippedObjects()
 
     def lines() -> Iterator[str]:
-        for origin, goal in pairs[: len(copied)]:
+        for origin, goal, _ in copied:
             yield f"copied {escape_for_terminal(str(origin))} to {escape_for_terminal(str(goal))}"
 
-    with print_results_on_exit(lines, quiet=as_json), Client(access) as client:
-        if recursive:
-            pairs += _recursive_copy_pairs(
-                client, names.parse_name(source, is_partial=is_partial), names.parse_name(target)
-            )
-            if not pairs:
-                require_objects_below_prefix(client, names.parse_name(source))
-        else:
-            pairs.append(
-                (names.parse_name_with_key(source, version), names.copy_destination(names.parse_name(target), source))
-            )
-        warn(leading_slash_warning(names.parse_name(target).key))
-        kept = EncryptionPreserver(client, names.parse_name(target).bucket)
-        for origin, goal in pairs:
+    def copy(
+        origin: names.Name, goal: names.Name, client: Client, _: object = None
+    ) -> tuple[names.Name, names.Name, dict[str, Any]]:
+        headers = kept.using(client).encryption_headers(goal, origin if keeps_encryption else None)
+        return origin, goal, objects.copy(client, origin, goal, headers)
+
+    with print_results_on_exit(lines, quiet=as_json or quiet), Client(access) as client:
+        folder = names.parse_name(target)
+        kept = EncryptionPreserver(client, folder.bucket)
+        warn(leading_slash_warning(folder.key))
+        if not recursive:
             copied.append(
-                objects.copy(client, origin, goal, kept.encryption_headers(goal, origin if keeps_encryption else None))
+                copy(names.parse_name_with_key(source, version), names.copy_destination(folder, source), client)
             )
+        elif pairs := [*_recursive_copy_pairs(client, names.parse_name(source, is_partial=is_partial), folder)]:
+            # If a copy replaces an object that is itself copied, the order of the copies decides the result.
+            overlaps = not {goal for _, goal in pairs}.isdisjoint(origin for origin, goal in pairs if origin != goal)
+            with (
+                progress_meter(quiet=as_json or quiet, in_bytes=False) as progress,
+                Transfers(access, 1 if overlaps else jobs, progress, skipped) as transfers,
+            ):
+                transfers.expect(source, len(pairs))
+                for origin, goal in pairs:
+                    transfers.submit(str(origin), 1, partial(copy, origin, goal), copied.append)
+        else:
+            require_objects_below_prefix(client, names.parse_name(source))
     if as_json:
-        print_json({"copied": copied})
+        print_json({"copied": [one for *_, one in copied]} | ({"failed": skipped.as_json()} if recursive else {}))
+    skipped.exit_if_any_skipped()
 
 
 def _recursive_copy_pairs(

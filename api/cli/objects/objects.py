@@ -2,10 +2,12 @@
 
 import contextlib
 import errno
-from collections.abc import Callable, Iterator, Sequence
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 import click
 
@@ -14,6 +16,7 @@ from api.cli.objects import sharing
 from api.cli.objects.chunks import show_chunks
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.exclusions import Exclusions
+from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
 from api.cli.options import (
     SelectedCluster,
     SizeType,
@@ -29,11 +32,11 @@ from api.cli.options import (
 )
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_object_name
-from api.client import comparison, listings, multipart, names, objects, parts
+from api.client import comparison, listings, multipart, names, objects
 from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client
 from api.client.name_collisions import NameCollisionGuard
-from api.client.progress import escape_for_terminal
+from api.client.progress import ProgressMeter, escape_for_terminal
 from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
 from api.core.operations.permissions.sharing_schema import SharingChange
@@ -60,13 +63,8 @@ class_option = click.option(
 @click.option(
     "--part-size", type=SizeType(), help="Part size for files above 64 MiB (default: depends on the file size)."
 )
-@click.option(
-    "--jobs",
-    type=click.IntRange(1, 64),
-    default=parts.JOBS,
-    show_default=True,
-    help="Number of parts to upload in parallel.",
-)
+@jobs_option
+@quiet_option
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
 @class_option
 @encryption_options(writes=True)
@@ -77,7 +75,8 @@ def put(
     recursive: bool,
     content_type: str | None,
     part_size: int | None,
-    jobs: int,
+    jobs: int | None,
+    quiet: bool,
     no_resume: bool,
     storage_class: str,
     encryption: dict[str, str],
@@ -89,12 +88,12 @@ def put(
     A file above 64 MiB is uploaded in parts. After an interruption, the same command resumes the upload, unless the
     file has changed. An upload from standard input may have at most 5 GiB, and cannot be resumed.
 
-    With --recursive, files that are already stored are skipped. A file whose name is not a valid key is skipped too,
-    and the exit code is then 8.
+    With --recursive, files that are already stored are skipped. If a file fails, the others are still uploaded, and
+    the exit code is 8.
     """
     access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
-    upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json)
+    upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json, quiet=quiet)
 
 
 def upload(
@@ -106,6 +105,7 @@ def upload(
     *,
     recursive: bool,
     as_json: bool,
+    quiet: bool,
     keeps_encryption: bool = True,
 ) -> None:
     """Upload a file, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps_encryption`, a file
@@ -118,15 +118,36 @@ def upload(
     equal: list[str] = []
     skipped = SkippedObjects()
     with (
-        print_results_on_exit(lambda: _upload_result_lines(stored), notices, quiet=as_json),
+        print_results_on_exit(lambda: _upload_result_lines(stored), notices, quiet=as_json or quiet),
         Client(access) as client,
-        progress_meter(quiet=as_json) as progress,
+        progress_meter(quiet=as_json or quiet) as progress,
     ):
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
 
-        def put_file(file: Path, name: names.Name, *, replaces: bool = True) -> dict[str, Any]:
-            sent = headers | kept.encryption_headers(name, name if replaces and keeps_encryption else None)
-            return multipart.put_file(access, client, file, name, progress, sent, options, notices.append)
+        def put_file(
+            file: Path, name: names.Name, client: Client, meter: ProgressMeter, *, replaces: bool = True
+        ) -> dict[str, Any]:
+            sent = headers | kept.using(client).encryption_headers(
+                name, name if replaces and keeps_encryption else None
+            )
+            return multipart.put_file(access, client, file, name, meter, sent, options, notices.append)
+
+        def put_if_changed(file: Path, name: names.Name, client: Client, meter: ProgressMeter) -> dict[str, Any] | str:
+            entry, kind = find_stored(client, name), content_type or guess_content_type(file.name)
+            with refuse_unreadable_file():
+                if (
+                    entry
+                    and entry.content_type == kind
+                    and comparison.has_same_content(client, name.bucket, entry, file)
+                ):
+                    return str(name)
+                return put_file(file, name, client, meter, replaces=entry is not None)
+
+        def record(result: dict[str, Any] | str) -> None:
+            if isinstance(result, str):
+                equal.append(result)
+            else:
+                stored.append(result)
 
         warn(leading_slash_warning(names.parse_name(target).key))
         if source == "-":
@@ -139,27 +160,29 @@ def upload(
         elif recursive:
             files, _ = list_files_to_upload(Path(source), names.parse_name(target), skipped, Exclusions())
             find_stored = comparison.make_object_lookup(client, names.parse_name(target))
-            for file, name in files:
-                entry = find_stored(name)
-                kind = content_type or guess_content_type(file.name)
-                if (
-                    entry
-                    and entry.content_type == kind
-                    and comparison.has_same_content(client, name.bucket, entry, file)
-                ):
-                    equal.append(str(name))
-                else:
-                    stored.append(put_file(file, name, replaces=entry is not None))
+            with Transfers(access, options.jobs, progress, skipped) as transfers:
+                transfers.expect(source, sum(one.size for one in files))
+                for file, name, size in files:
+                    transfers.submit(str(file), size, partial(put_if_changed, file, name), record)
         else:
             name = names.copy_destination(names.parse_name(target), names.with_forward_slashes(source))
-            stored.append(put_file(Path(source), name))
+            stored.append(put_file(Path(source), name, client, progress))
     if as_json:
         print_json(
             {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
         )
-    elif equal:
+    elif equal and not quiet:
         print_message(f"skipped, because already stored: {len(equal)}")
     skipped.exit_if_any_skipped()
+
+
+@contextlib.contextmanager
+def refuse_unreadable_file() -> Iterator[None]:
+    """Raise Refused (CannotRead) in place of an OSError, so that the other files are still uploaded."""
+    try:
+        yield
+    except OSError as error:
+        raise Refused("CannotRead", str(error)) from error
 
 
 def access_with_encryption_and_storage_class(
@@ -180,9 +203,17 @@ def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         yield line
 
 
+class FileToUpload(NamedTuple):
+    """A regular file, the name of its object, and its size when it was listed."""
+
+    path: Path
+    name: names.Name
+    size: int
+
+
 def list_files_to_upload(
     folder: Path, target: names.Name, skipped: SkippedObjects, excluded: Exclusions
-) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
+) -> tuple[list[FileToUpload], set[Path]]:
     """Return the regular files below a folder, each with its object name, and the paths that are left out.
 
     A link to a regular file counts as a file. Each path that is left out is printed. The `excluded` paths are
@@ -211,13 +242,13 @@ def list_files_to_upload(
                     f"({'a link that does not point to a file' if path.is_symlink() else 'not a regular file'})"
                 )
     prefix = names.with_trailing_slash(target.key)
-    named: list[tuple[Path, names.Name]] = []
+    named: list[FileToUpload] = []
     for path in sorted(found):
-        with skipped.skip_on_error(str(path)):
+        with skipped.skip_on_error(str(path)), refuse_unreadable_file():
             name = names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())
             if (size := len(name.key.encode())) > KEY_BYTES_MAX:
                 raise Refused("KeyTooLong", f"its key would have {size} bytes; at most {KEY_BYTES_MAX} are allowed")
-            named.append((path, name))
+            named.append(FileToUpload(path, name, path.stat().st_size))
     return named, left_out
 
 
@@ -227,6 +258,8 @@ def list_files_to_upload(
 @click.option("-r", "--recursive", is_flag=True, help="Download the folder SOURCE into the folder TARGET.")
 @partial_name_option
 @version_option()
+@jobs_option
+@quiet_option
 @encryption_options()
 @uses_object_port
 def get(
@@ -235,6 +268,8 @@ def get(
     recursive: bool,
     is_partial: bool,
     version: str | None,
+    jobs: int | None,
+    quiet: bool,
     encryption: dict[str, str],
     cluster: SelectedCluster,
     as_json: bool,
@@ -251,9 +286,11 @@ def get(
         source,
         target,
         version,
+        jobs,
         recursive=recursive,
         is_partial=is_partial,
         as_json=as_json,
+        quiet=quiet,
     )
 
 
@@ -262,10 +299,12 @@ def download(
     source: str,
     target: str,
     version: str | None,
+    jobs: int | None,
     *,
     recursive: bool,
     is_partial: bool,
     as_json: bool,
+    quiet: bool,
 ) -> None:
     """Download an object or a folder, for `trilith get` and `trilith cp`."""
     name = names.parse_name(source, is_partial=is_partial)
@@ -278,53 +317,86 @@ def download(
     fetched: list[dict[str, Any]] = []
     skipped = SkippedObjects()
     with (
-        print_results_on_exit(lambda: _download_result_lines(fetched), quiet=as_json),
+        print_results_on_exit(lambda: _download_result_lines(fetched), quiet=as_json or quiet),
         Client(access) as client,
-        progress_meter(quiet=as_json) as progress,
+        progress_meter(quiet=as_json or quiet) as progress,
     ):
         if target == "-":
             objects.download_to_standard_output(client, names.parse_name_with_key(source, version), progress)
             return
 
-        def fetch(key: str, file: Path) -> None:
-            size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
-            fetched.append({"key": key, "file": str(file), "size": size})
+        def fetch(
+            key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool = False
+        ) -> dict[str, Any]:
+            size = objects.get_file(client, names.Name(name.bucket, key, version), file, meter, is_new=is_new)
+            return {"key": key, "file": str(file), "size": size}
 
         if recursive:
-            keys = [entry.key for entry in list_downloadable_objects(client, name)]
-            if not keys:
+            sizes = {entry.key: entry.size for entry in list_downloadable_objects(client, name)}
+            if not sizes:
                 require_objects_below_prefix(client, name)
-            fetch_objects_into_folder(keys, name.key, Path(target), skipped, fetch)
+            with Transfers(access, jobs, progress, skipped) as transfers:
+                fetch_objects_into_folder(sizes, name.key, Path(target), transfers, fetch, fetched.append)
         else:
             with _suggest_recursive_on_error(client, name):
-                fetch(*_single_download_target(name, target))
+                fetched.append(fetch(*_single_download_target(name, target), client, progress))
     if as_json:
         print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
     skipped.exit_if_any_skipped()
 
 
-def fetch_objects_into_folder(
-    keys: Sequence[str], prefix: str, folder: Path, skipped: SkippedObjects, fetch: Callable[[str, Path], None]
+class Fetch[T](Protocol):
+    """Downloads one object to its file. `is_new` is for `objects.get_file`."""
+
+    def __call__(self, key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> T: ...
+
+
+def fetch_objects_into_folder[T](
+    sizes: Mapping[str, int],
+    prefix: str,
+    folder: Path,
+    transfers: Transfers,
+    fetch: Fetch[T],
+    record: Callable[[T], object],
+    *,
+    plan: bool = False,
 ) -> None:
-    """Call `fetch` with each key and its file below the folder. An error that affects only one key goes to `skipped`.
+    """Submit a `fetch` for each key of `sizes` and its file below the folder. With `plan`, no folder is created.
 
     Raises Refused (NotAFolder) if `folder` is not a directory and cannot be created.
     """
+
+    def run(key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> T:
+        with _refuse_unwritable_file():
+            return fetch(key, file, client, meter, is_new=is_new)
+
     _require_folder(folder)
-    folders, spellings = names.local_folders_for_keys(folder, keys, prefix), NameCollisionGuard(folder)
-    for key in keys:
-        with skipped.skip_on_error(key):
+    folders, spellings = names.local_folders_for_keys(folder, sizes, prefix), NameCollisionGuard(folder)
+    transfers.expect(str(folder), sum(sizes.values()))
+    for key, size in sizes.items():
+        step = None
+        with transfers.skipped.skip_on_error(key), _refuse_unwritable_file():
             file = names.local_file_for_key(folder, key, prefix, folders)
-            try:
-                spellings.reserve_path(file)
-                _require_folder(file.parent)
-                if file.is_symlink() and not file.exists():
-                    _require_folder(file.resolve().parent, exists=True)
-                fetch(key, file)
-            except OSError as error:
-                if error.errno not in _PER_FILE_ERRNOS:
-                    raise
-                raise Refused("CannotWrite", str(error)) from error
+            is_new = not os.path.lexists(file)  # checked first, because a parallel download may create it at any time
+            spellings.reserve_path(file)
+            _require_folder(file.parent)
+            if file.is_symlink() and not file.exists():
+                _require_folder(file.resolve().parent, exists=True)
+            if is_new and not plan:
+                file.parent.mkdir(parents=True, exist_ok=True)  # so that the next key finds another spelling of it
+            step = partial(run, key, file, is_new=is_new)
+        if step is not None:
+            transfers.submit(key, size, step, record)
+
+
+@contextlib.contextmanager
+def _refuse_unwritable_file() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _PER_FILE_ERRNOS:
+            raise
+        raise Refused("CannotWrite", str(error)) from error
 
 
 def _require_folder(folder: Path, *, exists: bool = False) -> None:

@@ -24,6 +24,7 @@ import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -33,9 +34,11 @@ from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
 from api.cli.objects.exclusions import Exclusions
 from api.cli.objects.objects import (
+    FileToUpload,
     fetch_objects_into_folder,
     list_downloadable_objects,
     list_files_to_upload,
+    refuse_unreadable_file,
     require_objects_below_prefix,
 )
 from api.cli.objects.sync_safeguards import (
@@ -44,6 +47,7 @@ from api.cli.objects.sync_safeguards import (
     find_unmounted_folders,
     record_mount_points,
 )
+from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
@@ -65,7 +69,8 @@ upload, the next run of `sync` picks up the change (not measured)."""
 
 _UPLOAD_ATTEMPTS_MAX = 3
 
-type Action = Literal["store", "fetch", "delete"]
+type Change = tuple[Literal["store", "fetch", "delete"], str, int]
+"""An action, the name of its file or object, and the size."""
 
 
 @dataclass(frozen=True)
@@ -77,15 +82,23 @@ class SyncOptions:
     plan: bool
     force: bool = False
     excluded: Exclusions = field(default_factory=Exclusions)
+    jobs: int | None = None
 
 
 @dataclass
 class SyncResult:
     """The transfers and deletions that a sync has made, or that a dry run would make."""
 
-    done: list[tuple[Action, str, int]] = field(default_factory=list)
+    done: list[Change] = field(default_factory=list)
     unchanged: int = 0
     skipped: SkippedObjects = field(default_factory=SkippedObjects)
+
+    def record(self, change: Change | None) -> None:
+        """Record a transfer, or with None a file that needed none."""
+        if change is None:
+            self.unchanged += 1
+        else:
+            self.done.append(change)
 
 
 @click.command()
@@ -107,6 +120,8 @@ class SyncResult:
     is_flag=True,
     help="Also delete or replace what seems to belong to an unmounted drive, a cluster or a full backup.",
 )
+@jobs_option
+@quiet_option
 @plan_option
 @uses_object_port
 def sync(
@@ -116,6 +131,8 @@ def sync(
     patterns: tuple[str, ...],
     checksum: bool,
     force: bool,
+    jobs: int | None,
+    quiet: bool,
     plan: bool,
     cluster: SelectedCluster,
     as_json: bool,
@@ -132,25 +149,25 @@ def sync(
     A pattern of --exclude matches a name or a path at any depth. With a leading slash, it matches only directly in
     FOLDER or PREFIX.
     """
-    options = SyncOptions(checksum, delete, plan, force, Exclusions(patterns))
+    options = SyncOptions(checksum, delete, plan, force, Exclusions(patterns), jobs)
     uploads = _is_upload_direction(source, target)
     access = find_connection_settings(*cluster)
     result = SyncResult()
     try:
-        with Client(access) as client, progress_meter(quiet=as_json) as progress:
+        with Client(access) as client, progress_meter(quiet=as_json or quiet) as progress:
             if uploads:
                 warn(leading_slash_warning(names.parse_name(target).key))
                 sync_to_bucket(access, client, Path(source), names.parse_name(target), options, result, progress)
             else:
-                _sync_to_folder(client, names.parse_name(source), Path(target), options, result, progress)
+                _sync_to_folder(access, client, names.parse_name(source), Path(target), options, result, progress)
     finally:
-        for line in () if as_json else _sync_result_lines(result, plan=plan):
+        for line in () if as_json or quiet else _sync_result_lines(result, plan=plan):
             click.echo(line)
     if as_json:
         changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
         failed = result.skipped.as_json()
         print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": plan})
-    else:
+    elif not quiet:
         print_message(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
     result.skipped.exit_if_any_skipped()
 
@@ -212,29 +229,26 @@ def sync_to_bucket(
             f"nothing was deleted. To delete all objects, run `trilith rm -r {target}`",
         )
     kept = EncryptionPreserver(client, target.bucket)
-    with open_synced_file_cache(access.endpoint, folder, target, read_only=options.plan) as equal:
-        for file, name in files:
-            entry = remote_objects.pop(name.key, None)
-            with result.skipped.skip_on_error(str(file)):
-                try:
-                    if entry is not None and _is_file_already_uploaded(
-                        client, target.bucket, entry, file, options, equal
-                    ):
-                        result.unchanged += 1
-                        continue
-                    if not options.plan:
-                        _upload_file(
-                            access,
-                            client,
-                            file,
-                            name,
-                            progress,
-                            equal,
-                            kept.encryption_headers(name, None if entry is None else name),
-                        )
-                    result.done.append(("store", str(name), file.stat().st_size))
-                except OSError as error:
-                    raise Refused("CannotRead", str(error)) from error
+
+    def store(file: Path, name: Name, entry: ObjectEntry | None, client: Client, meter: ProgressMeter) -> Change | None:
+        with refuse_unreadable_file():
+            if entry is not None and _is_file_already_uploaded(client, target.bucket, entry, file, options, equal):
+                return None
+            if not options.plan:
+                headers = kept.using(client).encryption_headers(name, None if entry is None else name)
+                _upload_file(access, client, file, name, meter, equal, headers, options.jobs)
+            return "store", str(name), file.stat().st_size
+
+    with (
+        open_synced_file_cache(access.endpoint, folder, target, read_only=options.plan) as equal,
+        Transfers(access, options.jobs, progress, result.skipped) as transfers,
+    ):
+        transfers.expect(str(folder), sum(one.size for one in files))
+        for file, name, size in files:
+            transfers.submit(
+                str(file), size, partial(store, file, name, remote_objects.pop(name.key, None)), result.record
+            )
+    client.close()  # the server may have closed the idle connection
     gone = _select_objects_to_delete(folder, target, files, left_out, remote_objects, spared, options, result.skipped)
     for name in gone if options.plan else remove_objects(client, gone):
         result.done.append(("delete", f"{name.bucket}/{name.key}", remote_objects[name.key].size))
@@ -243,7 +257,7 @@ def sync_to_bucket(
 def _select_objects_to_delete(
     folder: Path,
     target: Name,
-    files: list[tuple[Path, Name]],
+    files: list[FileToUpload],
     left_out: set[Path],
     surplus: Iterable[str],
     spared: Iterable[str],
@@ -256,7 +270,7 @@ def _select_objects_to_delete(
     `skipped`. An upload without --delete only records the mount points.
     """
     prefix, deletes = names.with_trailing_slash(target.key), options.delete and not skipped.errors
-    uploaded_backups = {one for _, name in files for one in backup_prefixes(name.key)}
+    uploaded_backups = {one for file in files for one in backup_prefixes(file.name.key)}
     kept_backups: set[str] = set()
     keys: list[str] = []
     for key in surplus:
@@ -268,7 +282,7 @@ def _select_objects_to_delete(
     unmounted = find_unmounted_folders(
         folder,
         target,
-        (file for file, _ in files),
+        (file.path for file in files),
         (key.removeprefix(prefix) for key in keys),
         spared,
         forget=deletes and options.force,
@@ -305,13 +319,14 @@ def _upload_file(
     progress: ProgressMeter,
     equal: SyncedFileCache,
     headers: dict[str, str],
+    jobs: int | None,
 ) -> None:
     """Upload a file, and upload it again if it changed during a long upload. Raises Refused (FileChanged) if it changed
     during every attempt."""
     for _ in range(_UPLOAD_ATTEMPTS_MAX):
         before, started = stat_for_fingerprint(file), time.monotonic()
         stored = multipart.put_file(
-            access, client, file, name, progress, headers, multipart.UploadOptions(), print_message
+            access, client, file, name, progress, headers, multipart.UploadOptions(jobs=jobs), print_message
         )
         after = stat_for_fingerprint(file)
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
@@ -336,7 +351,13 @@ def _is_file_already_uploaded(
 
 
 def _sync_to_folder(
-    client: Client, source: Name, folder: Path, options: SyncOptions, result: SyncResult, progress: ProgressMeter
+    access: ConnectionSettings,
+    client: Client,
+    source: Name,
+    folder: Path,
+    options: SyncOptions,
+    result: SyncResult,
+    progress: ProgressMeter,
 ) -> None:
     prefix = names.with_trailing_slash(source.key)
     remote_objects, spared = _objects_below_prefix(client, source, options.excluded)
@@ -350,21 +371,22 @@ def _sync_to_folder(
         folder, (folder / key.removeprefix(prefix) for key in remote_objects), force=options.force
     )
 
-    def fetch(key: str, file: Path) -> None:
+    def fetch(key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> Change | None:
         entry = remote_objects[key]
         kept.append(file)
-        if file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
-            result.unchanged += 1
-            return
-        if file.exists() and (reason := protected.find(file.parent)):
+        if not is_new and file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
+            return None
+        if not is_new and (reason := protected.find(file.parent)):
             raise Refused("ProtectedFolder", f"{reason}; only --force replaces its files")
         if not options.plan:
-            objects.get_file(client, Name(source.bucket, key), file, progress)
+            objects.get_file(client, Name(source.bucket, key), file, meter, is_new=is_new)
             time_ns = round(_object_creation_time_s(entry) * 1000) * 1_000_000
             os.utime(file, ns=(time_ns, time_ns))
-        result.done.append(("fetch", str(file), entry.size))
+        return "fetch", str(file), entry.size
 
-    fetch_objects_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
+    sizes = {key: entry.size for key, entry in remote_objects.items()}
+    with Transfers(access, options.jobs, progress, result.skipped) as transfers:
+        fetch_objects_into_folder(sizes, prefix, folder, transfers, fetch, result.record, plan=options.plan)
     if not options.plan:
         record_mount_points(folder, source, [*(key.removeprefix(prefix) for key in remote_objects), *spared])
     # The folder may not exist, because a dry run does not create it.

@@ -46,17 +46,23 @@ def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> N
 
     with client_for(answering(200, page(None))) as (script, client):
         find = comparison.make_object_lookup(client, Name("box", "in"))
-        assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
+        assert [entry and entry.size for entry in (find(client, Name("box", "a")), find(client, Name("box", "b")))] == [
+            9,
+            None,
+        ]
     assert "prefix=in%2F" in script.seen[0].target
     found, missing = answering(200, json.dumps(FACTS).encode()), answering(404, error("NoSuchKey"))
     with client_for(answering(200, page("more")), found, missing) as (_, client):
         find = comparison.make_object_lookup(client, Name("box", ""))
-        assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
+        assert [entry and entry.size for entry in (find(client, Name("box", "a")), find(client, Name("box", "b")))] == [
+            9,
+            None,
+        ]
 
 
 def test_who_may_not_list_stores_all_files() -> None:
     with client_for(answering(403, error("AccessDenied"))) as (_, client):
-        assert comparison.make_object_lookup(client, Name("box", ""))(Name("box", "a")) is None
+        assert comparison.make_object_lookup(client, Name("box", ""))(client, Name("box", "a")) is None
     missing = answering(404, error("NoSuchBucket"))
     with client_for(missing) as (_, client), pytest.raises(Refused, match="told so"):
         comparison.make_object_lookup(client, Name("box", ""))

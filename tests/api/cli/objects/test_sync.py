@@ -215,7 +215,7 @@ async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     monkeypatch.setattr(module.multipart, "put_file", put_file)
     async with commands() as (trilith, _):
         done = await trilith("sync", str(tree), "default", code=8)
-    assert stored == ["a.txt"] * 2 + ["b ü.txt"] * 3
+    assert sorted(stored) == ["a.txt"] * 2 + ["b ü.txt"] * 3
     assert "changed during every upload attempt" in done.stderr
 
 
