@@ -45,11 +45,11 @@ from api.operator.access import access_blueprint
 from api.operator.app import ROUTE_PREFIXES, operator_app
 from api.operator.classes import classes_blueprint
 from api.operator.console.address import ConsoleAddress
-from api.operator.console.allowed_pages import ConsolePagePermissions
 from api.operator.console.console import console_blueprint, is_console_path, operator_port_error_response
 from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import PresignedLinks
+from api.operator.console.navigation import Navigation
 from api.operator.console.passwords import PasswordSignIn
 from api.operator.console.roles import RoleAssumer
 from api.operator.console.sessions import Sessions
@@ -436,7 +436,8 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         router.s3.handle,
         router.iam.handle,
         zips,
-        ConsolePagePermissions(authenticator, parts.authorizer),
+        router.visits.handle,
+        Navigation(meta, authenticator, parts.authorizer),
     )
     sessions = Sessions(
         meta,

@@ -28,6 +28,7 @@ from api.protocols.rest.transactions_schema import PATH as TRANSACTIONS_PATH
 from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.protocol.address import bucket_of_host
+from api.protocols.s3.share_links import ShareLinkHandler
 from api.protocols.s3.website import WebsiteDialect
 from api.runtime.http.messages import Request, Response
 from cluster.errors import TrilithError
@@ -67,7 +68,7 @@ class Router:
         iam: Dialect,
         admin: AdminDialect,
         website: WebsiteDialect,
-        visits: Dialect,
+        visits: ShareLinkHandler,
         domains: tuple[str, ...],
     ) -> None:
         self.rest = rest
@@ -75,7 +76,7 @@ class Router:
         self.iam = iam
         self.admin = admin
         self._website = website
-        self._visits = visits
+        self.visits = visits
         self._domains = domains
 
     def handle(self, request: Request) -> Awaitable[Response]:
@@ -117,7 +118,7 @@ class Router:
         if not signed and self.is_website_host(headers):
             return self._website
         if _LINK in query and not signed and method != "OPTIONS":
-            return self._visits
+            return self.visits
         if is_iam_or_sts_request(method, path, query, headers) and not self._is_bucket_host(headers):
             return self.iam
         if path == _TRANSACTIONS and not self._is_bucket_host(headers):

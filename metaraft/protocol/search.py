@@ -2,7 +2,8 @@
 
 import fnmatch
 import re
-from collections.abc import Mapping
+import unicodedata
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -19,6 +20,7 @@ _RANGE_CHARACTERS_MAX = 1 << 16
 regular expression compiler visits each character."""
 
 _RANGE = re.compile(r"(?=(.)-(.))", re.DOTALL)
+_ACCENTS = re.compile("[\u0300-\u036f]")
 
 
 class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -27,7 +29,7 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
 
     `match` is a shell pattern for the last segment of a key, and `path` is a shell pattern for the entire key.
     `content_type` is a media type such as `image/png` or `image/*`. The bounds of the size and of the date are
-    exclusive.
+    exclusive. `contains` is a text for `NameMatcher`.
     """
 
     match: str | None = None
@@ -39,11 +41,14 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     content_type: str | None = None
     tags: dict[str, str] = {}
     metadata: dict[str, str] = {}
+    contains: str | None = None
 
     def invalid(self) -> str | None:
         """Return the reason why this filter is too expensive for a member to evaluate, or None if it is acceptable."""
         if len(self.tags) + len(self.metadata) > SEARCH_PAIRS_MAX:
             return f"a search can filter by at most {SEARCH_PAIRS_MAX} tags and metadata entries"
+        if len(fold_name(self.contains or "")) > KEY_BYTES_MAX:
+            return f"a search text can have at most {KEY_BYTES_MAX} characters"
         for pattern in filter(None, (self.match, self.path)):
             if len(pattern) > KEY_BYTES_MAX:
                 return f"a search pattern can have at most {KEY_BYTES_MAX} characters, but this one has {len(pattern)}"
@@ -56,6 +61,37 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
         return None
 
 
+def fold_name(text: str) -> str:
+    """Return a text without its letter case, its accents and the differences between Unicode's normalization forms."""
+    if text.isascii():
+        return text.lower()
+    return _ACCENTS.sub("", unicodedata.normalize("NFKD", unicodedata.normalize("NFKD", text).casefold()))
+
+
+class NameMatcher:
+    """Tests whether the name of an object or a folder contains all words of a text, as compared by `fold_name`.
+
+    Spaces and `*` separate the words, and all other characters stand for themselves. The name is the last segment of a
+    key. If the text has a slash, it is the entire key.
+    """
+
+    def __init__(self, text: str) -> None:
+        self._words = frozenset(fold_name(text).replace("*", " ").split())
+        self._is_path = "/" in text
+
+    def accepts(self, key: str) -> bool:
+        """Return whether the name of a key has all words."""
+        name = fold_name(key if self._is_path else key.removesuffix("/").rpartition("/")[2])
+        return all(word in name for word in self._words)
+
+    def folders(self, key: str, previous: str) -> Iterator[str]:
+        """Yield the matching folders of a key that do not also contain the key or prefix `previous`."""
+        end = len(key)
+        while (end := key.rfind("/", 0, end)) >= 0 and not previous.startswith(folder := key[: end + 1]):
+            if self.accepts(folder):
+                yield folder
+
+
 class FilterMatcher:
     """Tests objects against a search filter."""
 
@@ -66,6 +102,7 @@ class FilterMatcher:
             None if pattern is None else re.compile(fnmatch.translate(pattern)).match
             for pattern in (wanted.match, wanted.path)
         )
+        self.names = None if wanted.contains is None else NameMatcher(wanted.contains)
         self._types = None if wanted.content_type is None else _parse_media_type(wanted.content_type)
 
     def accepts_key_size_time_and_type(self, key: str, size: int, created_ms: int, content_type: str) -> bool:
@@ -79,6 +116,7 @@ class FilterMatcher:
             and (self._types is None or _has_all_key_value_pairs(_parse_media_type(content_type), self._types))
             and (self._match is None or self._match(key.rpartition("/")[2]) is not None)
             and (self._path is None or self._path(key) is not None)
+            and (self.names is None or self.names.accepts(key))
         )
 
     def accepts_tags_and_metadata(self, tags: Mapping[str, str], metadata: Mapping[str, str]) -> bool:

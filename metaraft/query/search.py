@@ -1,9 +1,12 @@
 """Lists the current versions that match a search filter. Only reads rows.
 
 There is no index. A query examines a bounded number of rows, so a page may be empty even though more pages follow.
+If a filter has only the condition `contains`, the `prefixes` of a page are the matching folders. Several pages may
+repeat a folder.
 """
 
 from collections.abc import Iterator
+from itertools import pairwise
 
 import msgspec
 
@@ -11,7 +14,7 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListObjects, ObjectsFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.search import ANY_VALUE, Filter, FilterMatcher
+from metaraft.protocol.search import ANY_VALUE, Filter, FilterMatcher, NameMatcher
 from metaraft.query.bucket_snapshots import list_objects_in_past_state
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, row_key_after_object, row_range_after_marker
 from metaraft.query.list_objects import (
@@ -31,6 +34,9 @@ _KEYS_PER_DECODING = 3
 """The cost of decoding and matching a row, counted in additional keys (measured: such a row costs about as much as four
 keys)."""
 
+_KEY_BYTES_PER_ROW, _FOLDERS_PER_ROW = 128, 8
+"""A long key with many folders costs a search by name more time. These amounts count as one additional row."""
+
 _encode = msgspec.msgpack.Encoder().encode
 _decode_pairs = msgspec.msgpack.Decoder(dict[str, str]).decode
 
@@ -48,13 +54,24 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
     )
     found: list[ListedObject] = []
     limit, bytes_left, last = _page_limit(query), PAGE_BYTES_MAX, b""
+    folders, previous, names = list[str](), query.prefix, _matcher_of_folders(matcher, query.filter)
     for key, value in _newest_version_rows(rows, span) if span else ():
-        if keys_left <= 0 or len(found) == limit or bytes_left <= 0:
-            return ObjectsFound(tuple(found), (), last.decode(), bucket)
+        if keys_left <= 0 or len(found) + len(folders) >= limit or bytes_left <= 0:
+            return ObjectsFound(tuple(found), tuple(folders), last.decode(), bucket)
         last, keys_left = key, keys_left - 1
         if needle not in value:
             continue
+        new_folders: list[str] = []
+        if names is not None:
+            keys_left -= len(key) // _KEY_BYTES_PER_ROW * (1 + key.count(b"/") // _FOLDERS_PER_ROW)
+            new_folders = [*names.folders(text := key.decode(), previous)]
+            if not new_folders and not names.accepts(text):
+                previous = text
+                continue
         head, keys_left = decode_version_head(value), keys_left - _KEYS_PER_DECODING
+        if names is not None and not head.is_delete_marker:
+            folders, previous = folders + new_folders, key.decode()
+            bytes_left -= sum(map(len, new_folders))
         if head.is_delete_marker or not matcher.accepts_key_size_time_and_type(
             key.decode(), head.size, head.created_ms, head.content_type
         ):
@@ -66,7 +83,7 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
                 )
             )
             bytes_left -= listing_entry_bytes(found[-1])
-    return ObjectsFound(tuple(found), (), None, bucket)
+    return ObjectsFound(tuple(found), tuple(folders), None, bucket)
 
 
 def find_objects_in_past_state(view: BucketView, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
@@ -90,7 +107,14 @@ def find_objects_in_past_state(view: BucketView, query: FindObjects, rows_max: i
             or matcher.accepts_tags_and_metadata(one.attributes.tags, one.attributes.user_metadata)
         )
     )
-    return msgspec.structs.replace(page, objects=tuple(found))
+    names, keys = _matcher_of_folders(matcher, wanted), (query.prefix, *(one.key for one in page.objects))
+    folders = () if names is None else (one for before, key in pairwise(keys) for one in names.folders(key, before))
+    return msgspec.structs.replace(page, objects=tuple(found), prefixes=tuple(folders))
+
+
+def _matcher_of_folders(matcher: FilterMatcher, wanted: Filter) -> NameMatcher | None:
+    """Return the matcher for the names of folders, or None if the filter has a condition that only objects can meet."""
+    return matcher.names if wanted == Filter(contains=wanted.contains) else None
 
 
 def _page_limit(query: FindObjects) -> int:
@@ -99,7 +123,7 @@ def _page_limit(query: FindObjects) -> int:
 
 def _keys_to_examine_max(wanted: Filter, rows_max: int) -> int:
     """Return the number of keys that one search query may examine. A key with several versions costs two rows."""
-    characters = len(wanted.match or "") + len(wanted.path or "")
+    characters = len(wanted.match or "") + len(wanted.path or "") + len(wanted.contains or "")
     return max(1, rows_max // (2 + characters // _PATTERN_CHARACTERS_PER_ROW))
 
 

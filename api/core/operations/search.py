@@ -43,6 +43,7 @@ class SearchResultPage(NamedTuple):
     objects: Sequence[ListedObject]
     denied: int
     next_after: str | None
+    folders: Sequence[str] = ()
 
 
 class ReadableAttributes(NamedTuple):
@@ -70,7 +71,7 @@ async def search(
     if await may_read_all():
         found = await read(meta, query, call)
         if await may_read_all():  # check the permission again, because the search may have revealed newer access rules
-            return SearchResultPage(found.objects, 0, found.next_after)
+            return SearchResultPage(found.objects, 0, found.next_after, found.prefixes)
     public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, INDIVIDUALLY_AUTHORIZED_MAX)
     found = await read(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
     allowed: Sequence[ListedObject] = found.objects

@@ -64,11 +64,16 @@ def console_blueprint(
 
     @blueprint.post("/console/zip")
     async def download_zip() -> ResponseReturnValue:
-        return to_quart_response(await gate.download_zip(request.message, await sessions.session_key(request.message)))
+        """The page submits its form to a hidden frame, from which it reads the message of an error."""
+        try:
+            response = await gate.download_zip(request.message, await sessions.session_key(request.message))
+        except TrilithError as error:
+            response = error_response(error, request.message.request_id)
+        return to_quart_response(response.with_headers(_security_headers("", may_be_framed=True)))
 
     @blueprint.get(f"{RELAY_PATH}/<rest:_path>")
     async def relayed(_path: str) -> ResponseReturnValue:
-        return to_quart_response(await relay_object(gate.s3_api, request.message))
+        return to_quart_response(await relay_object(gate.s3_api, gate.links_api, request.message))
 
     @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
     async def page(_path: str) -> ResponseReturnValue:
@@ -177,7 +182,11 @@ def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: PresignedLin
 
     @blueprint.get("/offers")
     async def offers() -> ResponseReturnValue:
-        return to_quart_response(await gate.list_allowed_pages(request.message, g.key))
+        return to_quart_response(await gate.describe_folder(request.message, g.key))
+
+    @blueprint.get("/places")
+    async def places() -> ResponseReturnValue:
+        return to_quart_response(await gate.list_places(request.message, g.key))
 
     @blueprint.get("/endpoint")
     async def endpoint() -> ResponseReturnValue:
@@ -209,9 +218,9 @@ def _with_security_headers(headers: Iterable[tuple[str, str]], object_origins: s
     return (*kept, *(header for header in _security_headers(object_origins) if header[0] not in names))
 
 
-def _security_headers(object_origins: str) -> Headers:
+def _security_headers(object_origins: str, *, may_be_framed: bool = False) -> Headers:
     """Return the security headers for all console responses. `object_origins` lists the origins of the object port,
-    from which the browser loads previews."""
+    from which the browser loads previews. `may_be_framed` lets the console's own pages load the response."""
     content = (
         "default-src 'none'",
         "script-src 'self'",
@@ -222,14 +231,14 @@ def _security_headers(object_origins: str) -> Headers:
         f"frame-src 'self' {object_origins}".rstrip(),
         "base-uri 'none'",
         "form-action 'self'",
-        "frame-ancestors 'none'",
+        "frame-ancestors 'self'" if may_be_framed else "frame-ancestors 'none'",
         "require-trusted-types-for 'script'",
         "trusted-types 'none'",
     )
     return (
         ("content-security-policy", "; ".join(content)),
         ("x-content-type-options", "nosniff"),
-        ("x-frame-options", "DENY"),
+        ("x-frame-options", "SAMEORIGIN" if may_be_framed else "DENY"),
         ("referrer-policy", "no-referrer"),
         ("cross-origin-opener-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),

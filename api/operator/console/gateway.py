@@ -14,7 +14,7 @@ Each API authenticates and authorizes the request as if the browser had sent the
 
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from copy import replace
 from dataclasses import dataclass
 from typing import Any
@@ -23,8 +23,8 @@ from urllib.parse import urlencode
 import msgspec
 
 from api.core.access.bearer import SESSION_HEADER
-from api.operator.console.allowed_pages import ConsolePagePermissions
 from api.operator.console.documents import to_json, to_xml
+from api.operator.console.navigation import Navigation
 from api.operator.console.signing import SessionKey, sign_with_session_key
 from api.operator.console.zips.downloads import ZipDownloads
 from api.protocols.iam.dialect import BODY_BYTES_MAX
@@ -67,7 +67,8 @@ class ApiGateway:
     s3_api: Handler
     iam_api: Handler
     zips: ZipDownloads
-    offers: ConsolePagePermissions
+    links_api: Callable[[Request, str], Awaitable[Response]]
+    navigation: Navigation
 
     async def forward_to_rest_api(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """Forward a request to the REST API.
@@ -79,9 +80,13 @@ class ApiGateway:
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
         return await self.rest_api(_with_session_key(request, path, key))
 
-    async def list_allowed_pages(self, request: Request, key: SessionKey) -> Response:
-        """Return the list of a bucket's console pages that the session may use."""
-        return await self.offers.get(_with_session_key(request, request.path, key))
+    async def list_places(self, request: Request, key: SessionKey) -> Response:
+        """Return the buckets and folders that the session may use."""
+        return await self.navigation.list_places(_with_session_key(request, request.path, key))
+
+    async def describe_folder(self, request: Request, key: SessionKey) -> Response:
+        """Return the pages and actions that the session may use in a folder."""
+        return await self.navigation.describe_folder(_with_session_key(request, request.path, key))
 
     async def plan_zip_download(self, request: Request, key: SessionKey) -> Response:
         """Return a summary of the zip file for the selected objects, and a ticket for downloading the file."""

@@ -1,4 +1,4 @@
-"""Serves presigned links at the console's own address, for a browser that cannot reach the object port.
+"""Serves presigned links and share links at the console's own address, for a browser that cannot reach the object port.
 
 That happens if a container publishes the object port under another number, or if a proxy forwards only the console.
 Objects are untrusted content, so they must not run with the console's origin. An object is therefore served in a
@@ -7,8 +7,10 @@ opens in the browser's viewer, which has its own origin and does not start in a 
 """
 
 import re
+from collections.abc import Awaitable, Callable
 from copy import replace
 
+from api.core.operations.permissions.links import LINK_PARAMETER
 from api.runtime.http.messages import Handler, Request, Response, parse_query
 from cluster.errors import Refused
 
@@ -29,16 +31,25 @@ _SECURITY_HEADERS = (
 )
 
 
-async def relay_object(s3_api: Handler, request: Request) -> Response:
-    """Serve an object for a presigned GET request under `RELAY_PATH`. Only the signature authorizes the request, not
-    the session.
+async def relay_object(
+    s3_api: Handler, links_api: Callable[[Request, str], Awaitable[Response]], request: Request
+) -> Response:
+    """Serve a GET request under `RELAY_PATH`. Only its signature or its link's token authorizes the request, not the
+    session.
 
-    Raises Refused (AccessDenied) if the URL has no signature.
+    Raises Refused (AccessDenied) if the URL has neither.
     """
-    if "X-Amz-Signature" not in parse_query(request.query):
-        raise Refused("AccessDenied", "the console serves objects only through presigned links that it has created")
+    query, path = parse_query(request.query), request.path.removeprefix(RELAY_PATH.encode())
     sent = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers} | {"host": SIGNED_HOST}
-    response = await s3_api(replace(request, path=request.path.removeprefix(RELAY_PATH.encode()), headers=sent))
+    if LINK_PARAMETER in query:
+        root = "." + "/.." * (path.count(b"/") - 1)  # relative, because a proxy may serve the console under a subpath
+        response = await links_api(replace(request, path=path, headers=sent), root)
+        if response.status >= 400 or path.endswith(b"/"):
+            return response  # Trilith's own page, which lists a folder or explains an error
+    elif "X-Amz-Signature" in query:
+        response = await s3_api(replace(request, path=path, headers=sent))
+    else:
+        raise Refused("AccessDenied", "the console serves objects only through the links that it has created")
     found = {name.lower(): value for name, value in response.headers}
     kept = {name: found[name] for name in _RESPONSE_HEADERS if name in found}
     kind = found.get("content-type", "") if response.status < 300 else _TEXT

@@ -45,11 +45,12 @@ class ObjectPage(msgspec.Struct):
 
 class SearchPage(msgspec.Struct):
     """One page of search results. `denied` counts the objects that were skipped because the caller may not read their
-    tags or metadata."""
+    tags or metadata. `prefixes` are the matching folders, which a later page may repeat."""
 
     objects: list[ObjectEntry]
     denied: int
     cursor: str | None
+    prefixes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class ObjectRetention(msgspec.Struct):
@@ -116,6 +117,22 @@ class VersionPage(msgspec.Struct):
 
     versions: list[VersionEntry]
     prefixes: tuple[str, ...]
+    cursor: str | None
+
+
+class DeletedEntry(msgspec.Struct):
+    """A deleted object: its newest version with content, and the delete markers that hide it, newest first. Deleting
+    those markers restores the object."""
+
+    version: VersionEntry
+    markers: list[VersionEntry]
+
+
+class DeletedPage(msgspec.Struct):
+    """One page of deleted objects. `prefixes` are the subfolders that contain deleted objects."""
+
+    objects: list[DeletedEntry]
+    prefixes: list[str]
     cursor: str | None
 
 

@@ -1,13 +1,14 @@
-"""REST routes that searches for objects by name, size, date, type, tags or metadata."""
+"""REST routes that search for objects by name, size, date, type, tags or metadata, and for deleted objects."""
 
 import re
 from collections.abc import Mapping
 
+import msgspec
 from quart import Blueprint
 
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.headers import parse_page_limit
+from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
 from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
 from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response, parse_query
@@ -16,10 +17,22 @@ from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.queries.objects import FindObjects
-from metaraft.protocol.search import Filter
+from metaraft.protocol.search import Filter, NameMatcher
+lazy from api.core.operations.deleted_objects import list_deleted
 lazy from api.core.operations.search import search
 
-_CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "created_before", "created_after")
+_CONDITIONS = (
+    "contains",
+    "tags",
+    "meta",
+    "type",
+    "match",
+    "path",
+    "larger",
+    "smaller",
+    "created_before",
+    "created_after",
+)
 
 blueprint = Blueprint("search", __name__)
 
@@ -29,7 +42,8 @@ blueprint = Blueprint("search", __name__)
 async def find_objects() -> Response:
     """Find the current objects that match all conditions. A page may be empty although more pages follow.
 
-    `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
+    `contains` is a part of a name, in any letter case and with or without accents. As the only condition, it also finds
+    folders. `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
     """
     given = request.query
     validate_key_fragment("prefix", prefix := given.get("prefix", ""))
@@ -38,11 +52,41 @@ async def find_objects() -> Response:
     query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)
     found = await search(operations.meta, services.authorizer, query, request.call, request.context)
     cursor = None if found.next_after is None else services.cursors.seal(scope, found.next_after)
-    return json_response(200, schema.SearchPage([*map(descriptions.object_entry, found.objects)], found.denied, cursor))
+    objects = [*map(descriptions.object_entry, found.objects)]
+    return json_response(200, schema.SearchPage(objects, found.denied, cursor, tuple(found.folders) or msgspec.UNSET))
+
+
+@blueprint.get("/buckets/<name:bucket>/deleted")
+@described(
+    action="s3:ListBucketVersions", returns=schema.DeletedPage, query=("prefix", "folders", "contains", "cursor")
+)
+async def list_deleted_objects() -> Response:
+    """List the deleted objects that have an earlier version. A page may be empty although more pages follow.
+
+    With `folders=true`, the objects in subfolders of the prefix are only reported as their folder. `contains` works as
+    in a search.
+    """
+    given = request.query
+    for name in ("prefix", "contains"):
+        validate_key_fragment(name, given.get(name, ""))
+    prefix, with_folders = given.get("prefix", ""), parse_boolean_parameter(given, "folders")
+    scope, names = ("deleted", request.bucket, prefix), NameMatcher(given.get("contains", ""))
+    after = parse_start_marker(services.cursors, given, scope)
+    found = await list_deleted(
+        operations.listing, request.bucket, prefix, after, request.call, with_folders=with_folders
+    )
+    objects = [
+        schema.DeletedEntry(descriptions.version_entry(version), [*map(descriptions.version_entry, markers)])
+        for version, markers in found.objects
+        if names.accepts(version.key)
+    ]
+    cursor = None if found.next_after is None else services.cursors.seal(scope, found.next_after)
+    return json_response(200, schema.DeletedPage(objects, found.folders, cursor))
 
 
 def _parse_filter(given: Mapping[str, str]) -> Filter:
     wanted = Filter(
+        contains=given.get("contains"),
         match=given.get("match"),
         path=given.get("path"),
         larger=_parse_size_parameter(given, "larger"),

@@ -58,12 +58,12 @@ class ShareLinkHandler:
         self._s3 = s3
         self._domains = domains
 
-    async def handle(self, request: Request) -> Response:
+    async def handle(self, request: Request, root: str = "") -> Response:
         """Handle a request that has a link token (`LINK_PARAMETER`) in its query. Errors are returned as HTML pages,
-        not raised."""
+        not raised. The page of a folder puts `root` before the paths of its links."""
         request.notes.operation = "OpenLink"
         try:
-            return await self._serve_link(request)
+            return await self._serve_link(request, root)
         except TrilithError as error:
             return self.error(error, request.request_id, request.method, request.path)
 
@@ -71,7 +71,7 @@ class ShareLinkHandler:
         """Return the HTML page for an error."""
         return _render_error_page(self._s3.error(error, request_id, method, path))
 
-    async def _serve_link(self, request: Request) -> Response:
+    async def _serve_link(self, request: Request, root: str) -> Response:
         address = resolve_bucket_and_key(request.headers.get("host", ""), request.path, self._domains)
         bucket, key = ((one or b"").decode(errors="replace") for one in (address.bucket, address.key))
         query = parse_query(request.query)
@@ -102,7 +102,7 @@ class ShareLinkHandler:
         if response.status != 200:
             return _render_error_page(response)
         start = len(bucket) + 1 if address.virtual else 0
-        return _render_folder_page(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start)
+        return _render_folder_page(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start, root)
 
     async def _send_s3_request_as_link_owner(
         self, visit: Request, link: Link, owner: Principal, path: str, query: dict[str, str]
@@ -117,14 +117,16 @@ class ShareLinkHandler:
         return await self._s3.respond(sent, sender=AuthenticatedRequest(owner, InMemoryPayload(b""), sent, signature))
 
 
-def _render_folder_page(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int) -> Response:
+def _render_folder_page(
+    listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int, root: str
+) -> Response:
     """Render the HTML page that lists a shared folder.
 
     The first `start` characters of each link's path are dropped, which removes the bucket if it is in the host name.
     """
 
     def render_row(key: str, text: str, note: str = "", more: str = "") -> str:
-        path = link_path(bucket, key, token)[start:] + more
+        path = root + link_path(bucket, key, token)[start:] + more
         return f'<li><a href="{xml.escape(path)}">{xml.escape(text)}</a><span>{note}</span></li>'
 
     rows = [] if folder == link.key else [render_row(folder[: folder.rfind("/", 0, -1) + 1], "Parent folder")]

@@ -169,6 +169,7 @@ def sign_in_by_ldap(url: str, name: str, password: str) -> None:
         assert user.field("Access key").input_value().startswith("ASIA")
         user.press("Sign out")
         user.press(BUTTON)
+        user.press("My keys", "link")
         user.press("New key")
         user.press("I have saved it")
         user.see("Deactivate")
@@ -176,6 +177,7 @@ def sign_in_by_ldap(url: str, name: str, password: str) -> None:
         user.press("Sign out")
         user.press("Use an access key")
         submit({"Access key or user name": ROOT[0], "Secret key": ROOT[1]})
+        user.press("My keys", "link")
         user.see("You signed in with the root key")
         user.close()
 

@@ -1,7 +1,6 @@
 """The console below a path of the host that also serves the objects: `python below_path.py SITE PATH`."""
 
 import json
-import os
 import sys
 import tempfile
 from pathlib import Path
@@ -33,7 +32,7 @@ def upload_folder_and_preview_pdf(visitor: Visitor) -> None:
 def main(site: str, path: str) -> None:
     with chromium("--no-proxy-server") as browser:
         root = signed_in(browser, site + path)
-        mapped_port.use_objects(root, is_relayed=not os.environ["MINIO_SERVER_URL"])
+        mapped_port.use_objects(root)
         upload_folder_and_preview_pdf(root)
 
         everybody = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/*"}

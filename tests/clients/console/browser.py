@@ -1,13 +1,14 @@
 """Chromium as a user of the console: fills in forms by their labels, and records every error of the pages."""
 
 import json
+import runpy
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, Response, sync_playwright
 
 WAIT_MS = 90_000
@@ -22,6 +23,19 @@ FLAGS = (
 )
 
 DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 390, "height": 780}
+
+AXE_OPTIONS = {
+    "runOnly": ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"],
+    "resultTypes": ["violations"],
+    "iframes": False,  # a frame shows the content of an object
+}
+
+
+@cache
+def axe_source() -> str:
+    """The script of axe-core, in the release that requirements/axe.json names."""
+    folder = runpy.run_path(str(Path(__file__).parents[1] / "environments.py"))["node_modules"]("axe")
+    return (folder / "node_modules/axe-core/axe.min.js").read_text()
 
 
 class Visitor:
@@ -110,10 +124,13 @@ class Visitor:
     def audit(self) -> None:
         """Check names, roles, contrast and so on by axe-core. The page refuses the styles that it tries to add."""
         self._audited = True
-        found = Axe().run(self.page, options={"runOnly": ["wcag2a", "wcag2aa", "wcag21aa"]})
+        if not self.page.evaluate("'axe' in window"):
+            self.page.evaluate(axe_source())
+        found = self.page.evaluate("(options) => axe.run(options)", AXE_OPTIONS)
         problems = [
             f"{each['id']}: {node['html'][:200]} {node['failureSummary'][:300]}"
-            for each in found.response["violations"]
+            for each in found["violations"]
+            if each["impact"] in ("serious", "critical") or "best-practice" not in each["tags"]
             for node in each["nodes"][:3]
         ]
         assert not problems, "\n".join([self.page.url, *problems])

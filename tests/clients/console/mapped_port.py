@@ -12,7 +12,7 @@ from walk import signed_in
 PICTURE = '<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"><text>a drawing</text></svg>'
 
 
-def use_objects(visitor: Visitor, is_relayed: bool = True) -> None:
+def use_objects(visitor: Visitor) -> None:
     """Preview, download and share objects of the new bucket `files`."""
     page = visitor.page
     visitor.call("PUT", "rest/buckets/files")
@@ -28,8 +28,7 @@ def use_objects(visitor: Visitor, is_relayed: bool = True) -> None:
             visitor.press("Download")
         assert (download.value.suggested_filename, Path(download.value.path()).read_text()) == (key, PICTURE)
         visitor.press("Share")
-        if not is_relayed:  # a relayed link is there at once
-            visitor.press("Create a link")
+        visitor.press("Create a link")
         assert fetch(visitor.field("Link").input_value()).decode() == PICTURE
         visitor.finish("Share a link", "Close")
 

@@ -87,7 +87,7 @@ def rename_objects(visitor: Visitor) -> None:
     visitor.press("Rename")
     visitor.see("A folder with this name already exists.")
     visitor.press("Merge")
-    visitor.see("1 object is still in the old folder")
+    visitor.see("1 object could not be renamed")
     visitor.see("An object with the new name already exists.")
     visitor.finish("Rename", "Cancel")
     assert keys(visitor, "docs/") == ["docs/1"]

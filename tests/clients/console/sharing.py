@@ -32,15 +32,21 @@ def look(visitor, name):
 
 
 def switch(visitor, label):
+    visitor.field(label).check()
     with visitor.page.expect_response(lambda response: "/public?" in response.url):
-        visitor.field(label).click()
+        visitor.press("Save")
     visitor.settle()
+
+
+def revoke(visitor):
+    visitor.press("Revoke")
+    visitor.finish("Revoke the link", "Revoke")
 
 
 def publish_a_folder(root):
     root.go("buckets/photos/logos/")
     root.press("Share this folder")
-    switch(root, "Public: anyone can read the objects")
+    switch(root, "Anyone can read the objects")
     address = root.field("Base URL of the objects").input_value()
     listing = address.replace("/logos/", "?list-type=2&prefix=logos/")
     assert (fetch(f"{address}a.txt"), status(listing), status(address.replace("logos/", "secret.txt"))) == (
@@ -48,11 +54,11 @@ def publish_a_folder(root):
         403,
         403,
     )
-    switch(root, "Anyone can also list the objects")
+    switch(root, "Anyone can read and list the objects")
     assert (status(listing), status(listing.removesuffix("logos/"))) == (200, 403)
     root.see("partly public")
     look(root, "public")
-    switch(root, "Public: anyone can read the objects")
+    switch(root, "Not public")
     assert status(f"{address}a.txt") == status(listing) == 403
     root.finish("Share photos/logos/", "Close")
 
@@ -63,7 +69,7 @@ def remove_public_folders(root):
         root.call("PUT", "rest/buckets/photos/objects/old/open/a.txt", "a", {"content-type": "text/plain"})
         root.go("buckets/photos/old/open/")
         root.press("Share this folder")
-        switch(root, "Public: anyone can read the objects")
+        switch(root, "Anyone can read the objects")
         address = root.field("Base URL of the objects").input_value()
         root.finish("Share photos/old/open/", "Close")
         root.go("buckets/photos/old/")
@@ -100,12 +106,12 @@ def share_a_folder(app, guest):
     guest.get_by_role("link", name="trip/").click()
     guest.get_by_role("link", name=HOSTILE).click()
     assert guest.inner_text("body") == "t"
-    app.press("Revoke")
+    revoke(app)
     app.see("The link was revoked")
     guest.goto(ended)
     assert (guest.title(), status(kept)) == ("This link does not work", 200)
     app.page.get_by_text("Until").wait_for(state="detached")
-    app.press("Revoke")
+    revoke(app)
     app.page.get_by_role("heading", name="Links").wait_for(state="detached")
     app.finish("Share photos/2026/", "Close")
 
@@ -166,7 +172,7 @@ def share_an_object(app):
     open_the_next_object(app, "b.txt", "iframe")
     app.press("Share")
     assert fetch(create_link(app, "1 year")) == b"b"
-    app.press("Revoke")
+    revoke(app)
     app.see("The link was revoked")
 
 

@@ -322,9 +322,8 @@ def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: s
     ann.go("users")
     ann.see("Page not found")
     ann.go("buckets/pictures/?show=cat.png")
-    ann.press("Delete")
-    ann.page.get_by_role("dialog", name="Delete").get_by_role("button", name="Delete").click()
-    ann.see("may not do DeleteObject")
+    ann.page.get_by_role("dialog").get_by_role("button", name="Share").wait_for()
+    assert ann.page.get_by_role("button", name="Delete", exact=True).count() == 0
     ann.go(f"buckets/{hidden}/")
     ann.see("You do not have permission to view this")
     ann.press("Sign out")

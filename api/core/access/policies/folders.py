@@ -71,7 +71,7 @@ def find_statements_that_open_folder(bucket: Bucket, name: str, folder: str) -> 
     listing = _LISTING_ACTIONS.difference(*(one.actions for one in denials if one.applies(arn, {})))
 
     def opens(one: Statement) -> bool:
-        if any(ACTIONS[action] == "object" for action in one.actions - denied) and _may_cover(one, f"{arn}/{folder}"):
+        if any(ACTIONS[action] == "object" for action in one.actions - denied) and may_cover(one, f"{arn}/{folder}"):
             return True
         return bool(one.actions & listing) and one.may_match_resource(arn) and _may_list(one, folder)
 
@@ -84,7 +84,7 @@ def _is_unconditional(statement: Statement) -> bool:
     return EVERYBODY in statement.principals and not (is_negated or statement.keys)
 
 
-def _may_cover(statement: Statement, arn_prefix: str) -> bool:
+def may_cover(statement: Statement, arn_prefix: str) -> bool:
     """Return whether a statement's resources may include an object whose ARN begins with `arn_prefix`."""
     patterns = (statement.resources,) if statement.arns is None else (statement.resources, statement.arns)
     if statement.except_resources:

@@ -19,20 +19,21 @@ import { Diff } from "./pages/bucket_snapshots/diff.js";
 import { Timeline } from "./pages/bucket_snapshots/timeline.js";
 import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings/settings.js";
-import { SignIn, isSsoCallback } from "./pages/sign_in.js";
+import { SignIn } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
 import { BackupBrowser } from "./pages/cluster/backup_browser.js";
 import { Backups } from "./pages/cluster/backups.js";
 import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
-import { callApi, hasPermission, onSessionExpired } from "./parts/api.js";
+import { callApi, hasPermission } from "./parts/api.js";
 import { Dialogs } from "./parts/dialog.js";
 import { LoadError, useLoaded } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
-import { Notices, notifyError } from "./parts/notices.js";
+import { Notices } from "./parts/notices.js";
 import { useAllowedIamPages } from "./parts/allowed_pages.js";
 import { routeUrl, useRoute } from "./parts/route.js";
 import { mayDrop } from "./parts/unsaved.js";
+import { useSession } from "./session.js";
 import { Uploads } from "./uploads/panel.js";
 
 const STATUS_POLL_MS = 10000;
@@ -127,23 +128,10 @@ function Frame({ session, onSignOut }) {
 }
 
 function Console() {
-  const [session, setSession] = useState(isSsoCallback() ? null : undefined);
-  const [ending, setEnding] = useState(); // how the last session ended: { byUser, byIssuer }
-  const [error, setError] = useState();
-  const load = () => {
-    setError(undefined);
-    callApi("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
-  };
-  const endSession = (byUser) => {
-    if (session) setEnding({ byUser, byIssuer: session.role ?? session.issuer });
-    setSession(null);
-  };
-  onSessionExpired(() => endSession(false));
-  useEffect(() => { if (session === undefined) load(); }, []);
-  const signOut = () => callApi("DELETE", "/session").then(() => endSession(true), notifyError);
+  const { session, ending, error, load, begin, signOut } = useSession();
   if (error) return html`<main class="centered"><${LoadError} error=${error} retry=${load} /></main>`;
   if (session === undefined) return null;
-  if (session === null) return html`<${SignIn} ending=${ending} onSession=${setSession} />`;
+  if (session === null) return html`<${SignIn} ending=${ending} onSession=${begin} />`;
   return html`<${Frame} key=${session.access_key} session=${session} onSignOut=${signOut} />`;
 }
 

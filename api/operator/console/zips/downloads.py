@@ -11,12 +11,12 @@ during the download, the connection is closed.
 """
 
 import hmac
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import aclosing, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from copy import replace
 from dataclasses import dataclass
 from functools import partial
-from itertools import batched
+from itertools import accumulate, batched
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -46,13 +46,20 @@ _FORWARDED_HEADERS = ("authorization", "host", "user-agent", SESSION_HEADER)
 
 class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The objects selected for a zip file: the `keys`, plus all keys that start with one of the `prefixes`, minus the
-    keys in `without`. All of them are relative to `folder`, like the names in the zip file."""
+    keys in `without` and in the folders `without_prefixes`. All of them are relative to `folder`, like the names in the
+    zip file."""
 
     bucket: str
     folder: str = ""
     keys: frozenset[str] = frozenset()
     prefixes: frozenset[str] = frozenset()
     without: frozenset[str] = frozenset()
+    without_prefixes: frozenset[str] = frozenset()
+
+    def excludes(self, key: str) -> bool:
+        """Return whether a key, which is relative to `folder`, was taken out of the selection."""
+        folders = accumulate(f"{name}/" for name in key.split("/")[:-1])
+        return key in self.without or not self.without_prefixes.isdisjoint(folders)
 
 
 class UnreadableObject(msgspec.Struct):
@@ -132,8 +139,8 @@ class ZipDownloads:
     async def download(self, request: Request) -> Response:
         """Stream the zip file for the `ticket` field of a submitted form.
 
-        Raises Refused (AccessDenied) if the ticket's signature is wrong, and Refused (EntityTooLarge) if the form is
-        too large.
+        Raises Refused (AccessDenied) if the ticket's signature is wrong, Refused (EntityTooLarge) if the form is too
+        large, and the errors of `plan_download` if the selection has changed since.
         """
         # Allow four times the size of the selection of objects, because percent-encoding enlarges the download ticket
         # that contains it.
@@ -143,14 +150,26 @@ class ZipDownloads:
             raise Refused("AccessDenied", "only pages of the console may send this request")
         selection = msgspec.json.decode(text, type=Selection)
         reader = self._reader(request, selection)
+        with self._limit_concurrency():
+            objects = await reader.find_objects()
 
         @trio.as_safe_channel
-        async def stream() -> AsyncGenerator[bytes]:
-            with self._limit_concurrency():
-                entries = reader.zip_entries(await reader.find_objects())
-                async with aclosing(entries), aclosing(stream_zip(entries)) as pieces:
-                    async for piece in pieces:
-                        yield piece
+        async def pieces_or_error() -> AsyncGenerator[bytes | TrilithError]:
+            # An error is sent as a value. If it were raised, the receiver would first see the regular end of the
+            # channel, and would finish the response as a success.
+            try:
+                with self._limit_concurrency():
+                    entries = reader.zip_entries(objects)
+                    async with aclosing(entries), aclosing(stream_zip(entries)) as pieces:
+                        async for piece in pieces:
+                            yield piece
+            except TrilithError as error:
+                yield error
+
+        @asynccontextmanager
+        async def stream() -> AsyncIterator[AsyncIterator[bytes]]:
+            async with pieces_or_error() as received, aclosing(_raise_errors(received)) as pieces:
+                yield pieces
 
         disposition = f"attachment; filename*=UTF-8''{quote(_file_name(selection), safe='')}"
         return Response(200, (("content-type", "application/zip"), ("content-disposition", disposition)), stream=stream)
@@ -190,7 +209,7 @@ class _SelectionReader:
         async with aclosing(self._list_selected_objects()) as objects:
             async for listed in objects:
                 key = listed.key.removeprefix(self.selection.folder)
-                if key in found or key in self.selection.without or not (key or listed.size):
+                if key in found or self.selection.excludes(key) or not (key or listed.size):
                     continue  # skips duplicates, exclusions and the folder's own empty marker object
                 found[key] = _SelectedObject(key, names.add(key, is_empty=not listed.size), listed)
                 names_bytes += len(listed.key.encode())
@@ -261,6 +280,13 @@ class _SelectionReader:
             notes=notes,
         )
         return await self.rest_api(request)
+
+
+async def _raise_errors(received: AsyncIterator[bytes | TrilithError]) -> AsyncGenerator[bytes]:
+    async for piece in received:
+        if isinstance(piece, TrilithError):
+            raise piece
+        yield piece
 
 
 def _error_from_response(response: Response) -> TrilithError:

@@ -32,7 +32,8 @@ class Browser:
         policy = answer.headers["content-security-policy"]
         assert "default-src 'none'; script-src 'self'; style-src 'self'" in policy
         assert "unsafe" not in policy
-        assert "frame-ancestors 'none'" in policy
+        ancestors = "self" if path == "/console/zip" else "none"  # the console downloads in a hidden frame
+        assert f"frame-ancestors '{ancestors}'" in policy
         assert answer.headers["x-content-type-options"] == "nosniff"
         assert "www-authenticate" not in answer.headers
         assert "access-control-allow-origin" not in answer.headers

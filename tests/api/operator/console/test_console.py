@@ -1,7 +1,8 @@
 """The console's gate: the permissions of the key, protection against other sites, and no active content on its
 origin."""
 
-from urllib.parse import urlsplit
+import re
+from urllib.parse import urljoin, urlsplit
 
 import pytest
 
@@ -226,3 +227,21 @@ def test_response_times_are_interpolated_within_their_bucket() -> None:
     assert response_time_quantile(counts, 0.5) == pytest.approx(0.00175)
     counts[16] = 4  # over 5 minutes
     assert response_time_quantile(counts, 0.99) == 300
+
+
+async def test_the_console_relays_a_share_link_until_it_is_revoked() -> None:
+    async with signed_in() as (cluster, browser):
+
+        async def get(url: str):
+            return await cluster.call("GET", url, key=None, app=cluster.apps.operator)
+
+        await browser.call("PUT", "/rest/buckets/default/objects/in/page.html", PAGE, content_type="text/html")
+        link = (await browser.call("POST", "/rest/buckets/default/links", {"key": "in/", "expires_s": 0})).json
+        folder = f"/console/objects{link['path']}"
+        [href] = re.findall('href="(.*?)"', (await get(folder)).body.decode())
+        answer = await get(url := urljoin(folder, href))
+        assert (answer.body, answer.headers["content-type"]) == (PAGE, "application/octet-stream")
+        assert answer.headers["content-security-policy"].startswith("sandbox; default-src 'none';")
+        assert (await get(url.replace("/in/", "/out/"))).status == 403
+        await browser.call("DELETE", f"/rest/buckets/default/links/{link['id']}")
+        assert [(await get(one)).status for one in (folder, url)] == [403, 403]

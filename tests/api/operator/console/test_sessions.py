@@ -21,7 +21,7 @@ async def test_a_key_gives_a_cookie_that_scripts_and_other_sites_cannot_use() ->
         assert SECRET.encode() not in answer.body + cookie.encode()
         facts = (await browser.call("GET", "/session")).json
         assert facts == answer.json
-        assert (facts["access_key"], facts["root"], facts["places"]) == (ACCESS, True, None)
+        assert (facts["access_key"], facts["root"]) == (ACCESS, True)
         out = await browser.call("DELETE", "/session")
         assert "=; Path=/console/; Max-Age=0" in out.headers["set-cookie"]
 
@@ -88,16 +88,6 @@ async def test_a_token_of_temporary_credentials_is_no_session() -> None:
             assert (await browser.call("GET", "/session")).status == status, access_key
         browser.cookie = f"{name}=AAAA"
         assert (await browser.call("GET", "/session")).status == 401
-
-
-async def test_the_session_names_the_places_that_the_permissions_are_for() -> None:
-    async with running_cluster() as cluster:
-        secret = "a-secret-of-an-app-1"
-        permissions = {"buckets": ["default/a/", "default/b/"], "rights": ["read", "list"]}
-        await add(cluster, "app", access_key="APPKEY", secret_key=secret, **permissions)  # type: ignore[arg-type]
-        await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET)
-        assert (await Browser(cluster).sign_in("APPKEY", secret)).json["places"] == ["default/a/", "default/b/"]
-        assert (await Browser(cluster).sign_in("ANNKEY", ANN_SECRET)).json["places"] is None
 
 
 async def test_signing_out_ends_each_copy_of_the_cookie_and_no_other_session():

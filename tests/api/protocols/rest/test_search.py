@@ -2,7 +2,7 @@
 
 import json
 from contextlib import asynccontextmanager
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 import pytest
 
@@ -157,3 +157,57 @@ async def test_a_right_that_is_revoked_during_the_search_reveals_nothing():
         cluster.apps.meta.read = read_after_the_change
         found = await pages(cluster, key=ann.key, tags="secret=1")
         assert (keys(found), denied(found)) == ([], 4)
+
+
+async def test_a_part_of_a_name_finds_objects_and_folders_in_any_case_and_unicode_form():
+    report, composed, decomposed = "a/b/Report [final].txt", "x/Caf\u00e9 2871.jpg", "y/CAFE\u0301.txt"
+    async with running_cluster(chunkds=1) as cluster:
+        for key in (report, composed, decomposed, "a/Reports/1", "a/Reports/2", "Stra\u00dfe", "z/reports-gone/1"):
+            await cluster.call("PUT", f"/buckets/default/objects/{quote(key)}", b"")
+        await commit(cluster.apps.meta, SetVersioning("default", "enabled"))
+        await cluster.call("DELETE", "/buckets/default/objects/z/reports-gone/1")
+        alias = await snapshot(cluster.apps.meta)
+        for query, objects, folders in (
+            ({"contains": "report [final].txt"}, [report], []),
+            ({"contains": "*report*"}, [report], ["a/Reports/"]),
+            ({"contains": "FINAL rep"}, [report], []),
+            ({"contains": "2871"}, [composed], []),
+            ({"contains": "caf\u00e9"}, [composed, decomposed], []),
+            ({"contains": "cafe\u0301"}, [composed, decomposed], []),
+            ({"contains": "STRASSE"}, ["Stra\u00dfe"], []),
+            ({"contains": "reports/2"}, ["a/Reports/2"], []),
+            ({"contains": "report", "prefix": "a/Reports/"}, [], []),
+            ({"contains": "report", "smaller": 1}, [report], []),
+        ):
+            for bucket in ("default", alias):
+                found = await pages(cluster, bucket, **query)
+                assert (keys(found), [one for page in found for one in page.get("prefixes", ())]) == (objects, folders)
+        refused(await cluster.get(f"/buckets/default/search?contains={'a' * 1025}"), 400, "InvalidArgument")
+
+
+async def test_deleted_objects_are_listed_with_their_markers_and_only_their_folders(monkeypatch):
+    monkeypatch.setattr("api.core.operations.deleted_objects.LIST_LIMIT_MAX", 4)
+    long = "l" * 1021 + "/"
+    deleted = ["a/deep/1", "a/deep/2", "a/deep/3", "b", long + "1", long + "2", long + "3", "twice"]
+
+    async def listed(**query):
+        found, cursor = [], {}
+        while not found or found[-1]["cursor"]:
+            found.append((await cluster.get(f"/buckets/default/deleted?{urlencode(query | cursor)}")).json)
+            cursor = {"cursor": found[-1]["cursor"]}
+        objects = {one["version"]["key"]: len(one["markers"]) for page in found for one in page["objects"]}
+        return objects, [one for page in found for one in page["prefixes"]]
+
+    async with running_cluster(chunkds=1) as cluster:
+        await commit(cluster.apps.meta, SetVersioning("default", "enabled"))
+        for method, names in (
+            ("PUT", [*deleted, "again/1", "kept/1"]),
+            ("DELETE", [*deleted, "again/1", "never/1", "twice"]),
+            ("PUT", ["again/1"]),
+        ):
+            for key in names:
+                assert (await cluster.call(method, f"/buckets/default/objects/{key}", b"")).status < 300
+        assert await listed() == (dict.fromkeys(deleted, 1) | {"twice": 2}, [])
+        assert await listed(folders="true") == ({"b": 1, "twice": 2}, ["a/", long])
+        assert await listed(folders="true", prefix="a/") == ({}, ["a/deep/"])
+        assert await listed(contains="WIC") == ({"twice": 2}, [])

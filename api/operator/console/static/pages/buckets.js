@@ -1,7 +1,7 @@
 // All buckets of the user, with their size, and a dialog to create one.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
-import { bucketPath, callApi, hasPermission, queryString } from "../parts/api.js";
+import { bucketPath, callApi, hasPermission } from "../parts/api.js";
 import { BucketFailures } from "../parts/bucket_failures.js";
 import { Connect } from "../parts/connect.js";
 import { Dialog, FormDialog } from "../parts/dialog.js";
@@ -23,29 +23,19 @@ const COLUMNS = [
   { name: html`<span class="hidden">Settings</span>`, className: "action" },
 ];
 
-async function loadBuckets(session, signal) {
-  if (session.places) { // a key that is limited to some buckets may not list all buckets
-    const names = [...new Set(session.places.map((resource) => resource.split("/")[0]))];
-    return names.map((name) => ({ name, places: session.places.filter((resource) => resource.startsWith(`${name}/`)) }));
-  }
-  const found = [];
-  let cursor;
-  do {
-    const page = await callApi("GET", `/rest/buckets${queryString({ limit: 1000, cursor })}`, undefined, { signal });
-    found.push(...page.buckets);
-    cursor = page.cursor;
-  } while (cursor);
-  return found;
+// Returns the buckets and folders that the session may use, each with its `name` as `BUCKET` or `BUCKET/PREFIX`.
+async function loadBuckets(signal) {
+  const { places, may_create: mayAdd } = await callApi("GET", "/places", undefined, { signal });
+  return { mayAdd, places: places.map((place) => ({ ...place, name: place.prefix ? `${place.bucket}/${place.prefix}` : place.bucket })) };
 }
 
 // The table cells of one bucket. Each visible bucket needs its own request for its usage.
-function Bucket({ bucket, session, status, targets }) {
-  const { data: about } = useLoaded((signal) => callApi("GET", bucketPath(bucket.name), undefined, { signal }), [bucket.name]);
-  const { name, created, versioning, object_lock: locked, encrypted, coded, copies, places } = { ...bucket, ...about };
-  const first = places?.[0]?.slice(name.length + 1) ?? "";
+function Bucket({ place: { bucket: name, prefix, created, name: text }, session, status, targets }) {
+  const { data: about } = useLoaded((signal) => (prefix ? undefined : callApi("GET", bucketPath(name), undefined, { signal })), [name]);
+  const { versioning, object_lock: locked, encrypted, coded, copies } = about ?? {};
   const isPageAllowed = useAllowedBucketPages(session, name);
   return html`
-    <td><div class="with-badges"><a class="main name" href=${routeUrl(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
+    <td><div class="with-badges"><a class="main name" href=${routeUrl(["buckets", name, prefix])}><${Icon} name=${prefix ? "folder" : "bucket"} /><span>${text}</span></a>
       <${PublicAccessBadge} bucket=${name} />
       ${about && html`<${BucketFailures} about=${about} status=${status} targets=${targets} hasSettings=${isPageAllowed("settings")} />`}
       ${Object.entries({ versions: versioning === "enabled", lock: locked, encrypted }).map(([text, isOn]) => isOn && html`<${Badge} kind="desktop-only">${text}<//>`)}</div></td>
@@ -59,12 +49,12 @@ function Bucket({ bucket, session, status, targets }) {
 
 export function Buckets({ session, status }) {
   const targets = useLoaded((signal) => hasPermission(session, "ReadTargets") && callApi("GET", "/operator/targets", undefined, { signal }), []);
-  const buckets = useLoaded((signal) => loadBuckets(session, signal), []);
+  const buckets = useLoaded(loadBuckets, []);
   const [isAdding, setAdding] = useState(false);
   const [isConnecting, setConnecting] = useState(false);
   const [text, setText] = useState("");
-  const shown = useMemo(() => (buckets.data ?? []).filter(({ name }) => name.includes(text.trim())), [buckets.data, text]);
-  const mayAdd = !session.places;
+  const shown = useMemo(() => (buckets.data?.places ?? []).filter(({ name }) => name.includes(text.trim())), [buckets.data, text]);
+  const mayAdd = buckets.data?.mayAdd;
 
   async function add(form) {
     const name = form.get("name").trim();
@@ -73,12 +63,12 @@ export function Buckets({ session, status }) {
     notify(`The bucket ${name} is ready.`);
     navigate(["buckets", name, ""]);
   }
-  const row = (index) => html`<${Bucket} bucket=${shown[index]} session=${session} status=${status.data} targets=${targets.data?.targets} />`;
+  const row = (index) => html`<${Bucket} place=${shown[index]} session=${session} status=${status.data} targets=${targets.data?.targets} />`;
   return html`
     <main class="full">
       <header class="title">
         <h1>Buckets</h1>
-        ${buckets.data?.length > 8 && html`
+        ${buckets.data?.places.length > 8 && html`
           <label class="search"><span class="hidden">Find a bucket</span><${Icon} name="search" />
             <input type="search" placeholder="Find a bucket" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
@@ -86,7 +76,7 @@ export function Buckets({ session, status }) {
         ${mayAdd && html`<button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New bucket</button>`}
       </header>
       <${WhenLoaded} loaded=${buckets}>${() => {
-        if (!buckets.data.length) return html`<${Empty} icon="bucket" title="No buckets yet"><p>A bucket stores objects, and controls who can read and change them.</p><//>`;
+        if (!buckets.data.places.length) return html`<${Empty} icon="bucket" title="No buckets yet"><p>${mayAdd ? "A bucket stores objects, and controls who can read and change them." : "Ask an administrator for access to a bucket or a folder."}</p><//>`;
         if (!shown.length) return html`<${Empty} icon="search" title="No matching buckets" />`;
         return html`<${VirtualTable} label="Buckets" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />`;
       }}<//>

@@ -2,8 +2,9 @@
 // the steps).
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { busyAttributes, useAction } from "../parts/action.js";
 import { callApi } from "../parts/api.js";
-import { useLoaded } from "../parts/fields.js";
+import { Problem, useLoaded } from "../parts/fields.js";
 import { Icon, Logo } from "../parts/icons.js";
 
 const ATTEMPT_STORAGE_KEY = "trilith-sign-in"; // sessionStorage key for { attempt, place }, where `place` is the URL fragment to return to
@@ -32,12 +33,13 @@ async function finishSso() {
 }
 
 // Tells the user that the last session has expired or was signed out.
-function SessionEndedNotice({ ending: { byUser, byIssuer } }) {
+function SessionEndedNotice({ ending: { byUser, byIssuer, warning } }) {
   const { label, sign_out_url } = (byIssuer && JSON.parse(localStorage.getItem(ISSUER_STORAGE_KEY))) || {};
   if (!byUser) return html`<p class="muted" role="status">Your session has ended. Sign in again.</p>`;
   return html`
     <p class="muted" role="status">You are signed out.${label && ` You are still signed in at ${label}.`}
       ${sign_out_url && html` <a href=${sign_out_url}>Sign out there too</a>`}</p>
+    ${warning && html`<${Problem} kind="warn" text=${warning} />`}
   `;
 }
 
@@ -48,7 +50,8 @@ export function SignIn({ ending, onSession }) {
   const [prefersKey, setPrefersKey] = useState(false);
   const byLdap = hasLdap && !prefersKey;
   const first = useRef();
-  async function attempt(busy, step) {
+  const { run } = useAction();
+  const attempt = (busy, step) => run(async () => {
     setState({ busy });
     try {
       await step();
@@ -56,7 +59,7 @@ export function SignIn({ ending, onSession }) {
     } catch (error) {
       setState({ error: error.message, of: busy });
     }
-  }
+  });
   useEffect(() => {
     document.title = "Sign in – Trilith";
     if (state.busy) attempt("return", async () => onSession(await finishSso()));
@@ -79,19 +82,19 @@ export function SignIn({ ending, onSession }) {
         ${ending && !state.error && html`<${SessionEndedNotice} ending=${ending} />`}
         ${state.of !== "key" && problem}
         ${issuers.map((each) => html`
-          <button type="button" class="issuer" aria-busy=${state.busy === each ? "true" : "false"} disabled=${state.busy} onClick=${() => attempt(each, () => beginSso(each))}>
+          <button type="button" class="issuer" ...${busyAttributes(state.busy === each)} onClick=${() => attempt(each, () => beginSso(each))}>
             Sign in with ${each.label}
           </button>
         `)}
         ${issuers.length > 0 && html`<p class="or">or with ${byLdap ? "a password" : "an access key"}</p>`}
         <label>${byLdap ? "User name" : "Access key or user name"}
-          <input name="access_key" ref=${first} required autocomplete="username" autocapitalize="off" spellcheck="false" />
+          <input name="access_key" ref=${first} required autocomplete="username" autocapitalize="off" />
         </label>
         <label>${byLdap ? "Password" : "Secret key"}
           <input name="secret_key" type="password" required autocomplete="current-password" />
         </label>
         ${state.of === "key" && problem}
-        <button type="submit" class=${issuers.length ? "secondary" : ""} aria-busy=${state.busy === "key" ? "true" : "false"} disabled=${state.busy}>Sign in</button>
+        <button type="submit" class=${issuers.length ? "secondary" : ""} ...${busyAttributes(state.busy === "key")}>Sign in</button>
         ${hasLdap && html`
           <button type="reset" class="secondary" onClick=${() => { setPrefersKey(byLdap); setState({}); }}>Use ${byLdap ? "an access key" : "a name and password"}</button>
         `}

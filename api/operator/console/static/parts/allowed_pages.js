@@ -1,12 +1,15 @@
 // Determines which pages the session may use. Each hook returns a predicate on page names, which is false until the
 // server has responded.
 
-import { callApi, callIam, queryString } from "./api.js";
+import { callIam, getter, queryString } from "./api.js";
 import { useLoaded } from "./fields.js";
 
-// Checks the pages of a bucket (api/operator/console/allowed_pages.py).
+// Returns a function that loads { pages, actions, versioning, keeps_past } for a folder (api/operator/console/navigation.py).
+export const offersOf = (bucket, prefix) => getter(`/offers${queryString({ bucket, prefix })}`);
+
+// Checks the pages of a bucket.
 export function useAllowedBucketPages(session, bucket, prefix) {
-  const { data } = useLoaded((signal) => !session.root && callApi("GET", `/offers${queryString({ bucket, prefix })}`, undefined, { signal }), [bucket, prefix]);
+  const { data } = useLoaded((signal) => !session.root && offersOf(bucket, prefix)(signal), [bucket, prefix]);
   return (page) => session.root || Boolean(data?.pages.includes(page));
 }
 

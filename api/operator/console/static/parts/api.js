@@ -177,10 +177,3 @@ export async function* listKeyPages(bucket, prefix, signal) {
     cursor = page.cursor;
   } while (cursor);
 }
-
-// Starts the browser's download of an object.
-export async function download(bucket, key, version) {
-  await getReadableMetadata(bucket, key, version);
-  const save_as = key.split("/").filter(Boolean).pop() ?? key;
-  location.assign(await createBrowserLink(bucket, key, { version, save_as, expires_s: 300 }));
-}

@@ -39,13 +39,18 @@ const reloaders = new Set();
 // Reloads everything that `useCurrent` has loaded. Each form and each action calls this when it ends.
 export const reloadCurrent = () => reloaders.forEach((reload) => reload());
 
+// Calls `reload` after each form and each action.
+export function useReload(reload) {
+  useEffect(() => {
+    reloaders.add(reload);
+    return () => reloaders.delete(reload);
+  }, [reload]);
+}
+
 // Like `useLoaded`, for data that a form or an action may change.
 export function useCurrent(load, keys = [], every_ms = undefined) {
   const loaded = useLoaded(load, keys, every_ms);
-  useEffect(() => {
-    reloaders.add(loaded.reload);
-    return () => reloaders.delete(loaded.reload);
-  }, []);
+  useReload(loaded.reload);
   return loaded;
 }
 

@@ -2,7 +2,7 @@
 
 import { html } from "../vendor/preact.js";
 import { bucketPath, callApi } from "./api.js";
-import { Badge, useLoaded } from "./fields.js";
+import { Badge, useCurrent } from "./fields.js";
 
 function describeAccess({ access, still_public: others = [], public_folders: folders = [] }) {
   if (access === "public-read") return ["public", "Anyone can read and list this bucket, without an access key"];
@@ -17,7 +17,7 @@ function describeAccess({ access, still_public: others = [], public_folders: fol
 
 // Renders nothing if the user may not read the bucket's policy.
 export function PublicAccessBadge({ bucket }) {
-  const { data } = useLoaded((signal) => callApi("GET", bucketPath(bucket, "/access"), undefined, { signal }), [bucket]);
+  const { data } = useCurrent((signal) => callApi("GET", bucketPath(bucket, "/access"), undefined, { signal }), [bucket]);
   const [name, title] = data ? describeAccess(data) : [];
   return name && html`<${Badge} kind="warn" title=${title}>${name}<//>`;
 }

@@ -25,10 +25,12 @@ async function send(bucket, path, { keys = [], prefixes = [], to_prefix }, signa
 
 export const endSharing = (bucket, removal) => send(bucket, "/removals", removal);
 
-// Lists what a removal does to sharing. Without `removal`, it lists what ends with the bucket.
-export function SharingPlan({ bucket, removal }) {
+// Lists what a removal does to sharing. Without `removal`, it lists what ends with the bucket. `spares(key)` says
+// whether a key or folder within the removal stays.
+export function SharingPlan({ bucket, removal, spares }) {
   const load = (signal) => (removal ? send(bucket, "/removals/plan", removal, signal) : callApi("GET", bucketPath(bucket, "/removals/bucket"), undefined, { signal }).then(({ changes }) => changes));
-  const { data: changes = [] } = useLoaded(load, [bucket, removal?.to_prefix]);
+  const { data = [] } = useLoaded(load, [bucket, removal?.to_prefix]);
+  const changes = data.filter(({ name }) => !spares?.(name.slice(bucket.length + 1)));
   return changes.length > 0 && html`
     <ul aria-label="Sharing">
       ${changes.slice(0, SHOWN_MAX).map(({ text }) => html`<li class="break">${text[0].toUpperCase() + text.slice(1)}.</li>`)}

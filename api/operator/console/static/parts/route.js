@@ -70,6 +70,13 @@ addEventListener("popstate", () => {
   }
 });
 
+// Like `navigate`, without a new entry in the history.
+export function replaceRoute(names, parameters) {
+  history.replaceState({ position }, "", routeUrl(names, parameters));
+  shownHash = location.hash;
+  routeWatchers.forEach((watcher) => watcher(parseRoute(location.hash)));
+}
+
 export function useRoute() {
   const [route, setRoute] = useState(() => parseRoute(location.hash));
   useLayoutEffect(() => {

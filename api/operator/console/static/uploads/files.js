@@ -1,4 +1,6 @@
-// Collects the files that the user dropped or picked, with their relative paths.
+// Collects the files that the user dropped or picked, with their relative paths, and determines their types.
+
+const SAMPLE_BYTES = 1024 * 1024;
 
 const entryFile = (entry) => new Promise((resolve, reject) => { entry.file(resolve, reject); });
 
@@ -30,4 +32,17 @@ export function filesOfInput(input) {
   const found = [...input.files].map((file) => ({ file, name: file.webkitRelativePath || file.name }));
   input.value = "";
   return found;
+}
+
+// Returns the content type of a file. A browser reports no character set, and would show a text without one in a
+// legacy encoding. A text that begins with ASCII alone may declare its own character set, unless it is plain text.
+export async function contentTypeOf(file) {
+  if (!file.type.startsWith("text/")) return file.type || "application/octet-stream";
+  const sample = await file.slice(0, SAMPLE_BYTES).arrayBuffer();
+  try {
+    const text = new TextDecoder("utf-8", { fatal: true }).decode(sample, { stream: file.size > SAMPLE_BYTES });
+    return text.length === sample.byteLength && /html|xml|css/.test(file.type) ? file.type : `${file.type}; charset=utf-8`;
+  } catch {
+    return file.type; // the text has another encoding
+  }
 }

@@ -1,6 +1,7 @@
 // The uploads panel. It shows progress, name conflicts, and uploads that a page reload interrupted.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
+import { ActionButton } from "../parts/action.js";
 import { FileButton } from "../parts/fields.js";
 import { baseName, formatSize, plural } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
@@ -34,8 +35,7 @@ function Upload({ upload }) {
 
 // Lists this browser's interrupted uploads. To resume one, the user must pick the file again; parts that were already
 // uploaded are kept.
-function InterruptedUploads({ running }) {
-  const [, redraw] = useState(0);
+function InterruptedUploads({ running, onChange }) {
   const busy = new Set(running.map(({ bucket, key }) => `${bucket}/${key}`));
   const found = Object.entries(unfinishedUploads()).filter(([, { bucket, key }]) => !busy.has(`${bucket}/${key}`));
   const resume = (id, input) => {
@@ -49,13 +49,12 @@ function InterruptedUploads({ running }) {
     }
     addUploads(bucket, "", [{ file: chosen.file, name: key }]);
   };
-  const discard = (id) => abortUpload(id).then(() => redraw((number) => number + 1), notifyError);
   return found.map(([id, { key, size: bytes }]) => html`
     <li key=${id} class="stopped">
       <span class="name" title=${key}>${baseName(key)}</span>
       <span class="upload-actions">
         <${FileButton} className="link" onFiles=${(input) => resume(id, input)}>Resume<//>
-        <button class="quiet" aria-label=${`Discard ${baseName(key)}`} onClick=${() => discard(id)}><${Icon} name="close" /></button>
+        <${ActionButton} class="quiet" aria-label=${`Discard ${baseName(key)}`} onRun=${() => abortUpload(id).then(onChange)}><${Icon} name="close" /><//>
       </span>
       <small>Interrupted, ${formatSize(bytes)}. Choose the same file to resume.</small>
     </li>
@@ -68,12 +67,6 @@ export function Uploads() {
   useEffect(() => watch(setUploads), []);
   const busy = uploads.filter(({ state }) => state === "running" || state === "waiting");
   const stuck = uploads.filter(({ state }) => state === "conflict" || state === "failed");
-  useEffect(() => {
-    if (!busy.length) return undefined;
-    const confirmLeaving = (event) => event.preventDefault();
-    addEventListener("beforeunload", confirmLeaving);
-    return () => removeEventListener("beforeunload", confirmLeaving);
-  }, [busy.length > 0]);
   if (!uploads.length && !Object.keys(unfinishedUploads()).length) return null;
 
   const total = uploads.reduce((sum, { file }) => sum + file.size, 0);
@@ -93,10 +86,10 @@ export function Uploads() {
       </header>
       ${isOpen && html`
         ${conflicts.length > 1 && html`<p><button class="link" onClick=${() => conflicts.forEach((upload) => retry(upload, true))}>Replace all ${conflicts.length}</button></p>`}
-        <ul>
+        <ul tabindex="0" aria-label="Files">
           ${shown.map((upload) => html`<${Upload} key=${upload.id} upload=${upload} />`)}
           ${uploads.length > SHOWN_MAX && html`<li><small>and ${plural(uploads.length - SHOWN_MAX, "file")} more</small></li>`}
-          <${InterruptedUploads} running=${uploads} />
+          <${InterruptedUploads} running=${uploads} onChange=${() => setUploads((all) => [...all])} />
         </ul>
       `}
     </section>

@@ -1,7 +1,7 @@
 // The upload queue of this page. A few uploads run concurrently. An upload never overwrites an object unless the user
 // confirms it.
 
-import { uploadFile } from "./transfer.js";
+import { abortUpload, forgetUnfinishedUploads, unfinishedUploads, uploadFile } from "./transfer.js";
 
 const PARALLEL = 3;
 
@@ -91,4 +91,24 @@ export function remove(chosen) {
   removed.forEach((upload) => upload.aborter.abort());
   uploads = uploads.filter((upload) => !removed.has(upload));
   notifyWatchers();
+}
+
+const isRunning = () => uploads.some(({ state }) => state === "running" || state === "waiting");
+
+addEventListener("beforeunload", (event) => {
+  if (isRunning()) event.preventDefault();
+});
+
+export const hasUnfinishedUploads = () => isRunning() || Object.keys(unfinishedUploads()).length > 0;
+
+// Stops all uploads, and frees their parts on the server if it can be reached.
+export function abortUploads() {
+  remove(uploads);
+  return Promise.allSettled(Object.keys(unfinishedUploads()).map(abortUpload));
+}
+
+// Stops all uploads, and removes every trace of them from the browser.
+export function forgetUploads() {
+  remove(uploads);
+  forgetUnfinishedUploads();
 }

@@ -1,6 +1,7 @@
 // Uploads one file. A large file is sent as a multipart upload, which can be resumed after a page reload: the browser
 // keeps the upload id in local storage, and the server lists the parts that it has received.
 
+import { contentTypeOf } from "./files.js";
 import { ApiError, CONSOLE_HEADERS, bucketPath, callApi, objectPath, parseResponse, queryString } from "../parts/api.js";
 
 const MIB = 1024 * 1024;
@@ -13,6 +14,8 @@ const STORAGE_KEY = "trilith-uploads";
 // ---- unfinished uploads, keyed by bucket, key, file size and modification time
 
 export const unfinishedUploads = () => JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "{}");
+
+export const forgetUnfinishedUploads = () => localStorage.removeItem(STORAGE_KEY);
 
 function storeUploadState(id, upload) {
   const all = unfinishedUploads();
@@ -99,7 +102,7 @@ async function digestHeader(blob) {
 // Uploads one file. `replaces` allows overwriting an existing object. `on` is { progress(bytes), wait(reason) }. Throws
 // ApiError (PreconditionFailed) if the key exists and `replaces` is false.
 export async function uploadFile({ bucket, key, file, replaces }, signal, on) {
-  const type = file.type || "application/octet-stream";
+  const type = await contentTypeOf(file);
   const condition = replaces ? {} : { "if-none-match": "*" };
   if (file.size <= PART_BYTES) {
     const headers = { "content-type": type, ...condition, ...(await digestHeader(file)), "idempotency-key": crypto.getRandomValues(new Uint32Array(4)).join("-") };

@@ -124,3 +124,19 @@ async def test_a_browser_that_leaves_during_a_download_frees_its_place() -> None
         with pytest.raises(ClientGone, match="closed"):
             await cluster.call("POST", "/console/zip", form, {"cookie": root.cookie}, key=None, app=leaving)
         assert (await root.call("POST", "/zip", selection)).status == 200
+
+
+async def test_a_selected_object_that_was_deleted_since_the_plan_gives_an_error() -> None:
+    async with signed_in() as (cluster, root):
+        await store(root, "default", {"a": b"a", "b": b"b"})
+        plan = (await root.call("POST", "/zip", {"bucket": "default", "keys": ["a", "b"]})).json
+        await cluster.call("DELETE", "/buckets/default/objects/a")
+        refused(await download(root, plan["ticket"]), 404, "NoSuchKey")
+
+
+async def test_a_zip_file_lacks_the_objects_and_folders_that_were_taken_out_of_the_selection() -> None:
+    async with signed_in() as (_, root):
+        await store(root, "default", dict.fromkeys(("in/a", "in/a2", "in/b/", "in/b/c/d", "in/b2/e"), b""))
+        selection = {"bucket": "default", "folder": "in/", "prefixes": [""], "without": ["a"]}
+        plan = (await root.call("POST", "/zip", selection | {"without_prefixes": ["b/"]})).json
+        assert unpacked(await download(root, plan["ticket"])) == {"a2": b"", "b2/e": b""}

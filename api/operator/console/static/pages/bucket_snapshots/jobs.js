@@ -1,12 +1,13 @@
 // The dialogs that restore and clone a bucket, and the list of a bucket's jobs with their progress.
 
-import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, callApi, queryString } from "../../parts/api.js";
-import { FormDialog } from "../../parts/dialog.js";
-import { Badge, ObjectErrors, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { html } from "../../vendor/preact.js";
+import { bucketPath, callApi, getter, queryString } from "../../parts/api.js";
+import { FormDialog, openConfirm, openDialog } from "../../parts/dialog.js";
+import { Badge, ObjectErrors, useCurrent } from "../../parts/fields.js";
 import { FolderField } from "../../parts/folder_field.js";
+import { Plan } from "../../parts/form.js";
 import { formatCount, plural, relativeTime, toSentence } from "../../parts/format.js";
-import { notifyError } from "../../parts/notices.js";
+import { Field, Switch } from "../../parts/inputs.js";
 import { routeUrl } from "../../parts/route.js";
 import { pointName } from "./points.js";
 
@@ -37,10 +38,10 @@ const EncryptionWarnings = ({ counts }) => html`
   ${counts.weaker > 0 && html`<p>${plural(counts.weaker, "object keeps", "objects keep")} weaker encryption than the bucket's default or the replaced object.</p>`}
 `;
 
-function Plan({ counts, steps }) {
+function RestorePlan({ counts, steps }) {
   const words = { created: "to restore", replaced: "to replace", deleted: "to delete", kept: "to keep", skipped: "that cannot be changed" };
   return html`
-    <p role="status"><strong>${toSentence(describeCounts(counts, words) || "Nothing has changed since then")}</strong></p>
+    <p><strong>${toSentence(describeCounts(counts, words) || "Nothing has changed since then")}</strong></p>
     <${EncryptionWarnings} counts=${counts} />
     ${steps.length > 0 && html`
       <div class="events plan" tabindex="0" role="region" aria-label="Plan"><ol>
@@ -52,34 +53,37 @@ function Plan({ counts, steps }) {
 }
 
 export function Restore({ bucket, point, folder = "", onStart, onClose }) {
-  const [prefix, setPrefix] = useState(folder);
-  const [keepsNew, setKeepsNew] = useState(false);
-  const job = { kind: "restore", to: point, prefix, keep_new: keepsNew };
-  const plan = useLoaded((signal) => loadPlan(bucket, job, signal), [JSON.stringify(job)]);
+  const jobOf = (form) => ({ kind: "restore", to: point, prefix: form.get("prefix"), keep_new: form.has("keep_new") });
+  const start = (form) => callApi("POST", bucketPath(bucket, "/jobs"), jobOf(form));
   return html`
-    <${FormDialog} wide title=${`Restore ${bucket} to ${pointName(point)}`} action="Restore" onSubmit=${() => callApi("POST", bucketPath(bucket, "/jobs"), job).then(onStart)} onClose=${onClose}>
-      <${FolderField} initial=${folder} onChange=${setPrefix} />
-      <label><input type="checkbox" role="switch" checked=${keepsNew} onChange=${(event) => setKeepsNew(event.target.checked)} /> Keep objects that were created since</label>
-      <${WhenLoaded} loaded=${plan}>${(found) => html`<${Plan} ...${found} />`}<//>
+    <${FormDialog} wide title=${`Restore ${bucket} to ${pointName(point)}`} action="Restore" onSubmit=${start} onDone=${onStart} onClose=${onClose}>
+      <${FolderField} initial=${folder} />
+      <${Switch} name="keep_new">Keep objects that were created since<//>
+      <${Plan} load=${(form, signal) => loadPlan(bucket, jobOf(form), signal)}>${(found) => html`<${RestorePlan} ...${found} />`}<//>
       <p class="muted">A snapshot of the current state is taken first, so that you can undo the restore.</p>
     <//>
   `;
 }
 
-export function Clone({ bucket, point, onStart, onClose }) {
-  const start = (form) => callApi("POST", bucketPath(bucket, "/jobs"), { kind: "clone", at: point, into: form.get("name").trim(), prefix: form.get("prefix") }).then(onStart);
+export function Clone({ bucket, point, onClose }) {
+  const start = (form) => callApi("POST", bucketPath(bucket, "/jobs"), { kind: "clone", at: point, into: form.get("name").trim(), prefix: form.get("prefix") });
   return html`
-    <${FormDialog} title=${`Clone ${pointName(point)}`} action="Clone" onSubmit=${start} onClose=${onClose}>
-      <label>Name of the new bucket<input name="name" required minlength="3" maxlength="63" autofocus /></label>
+    <${FormDialog} title=${`Clone ${pointName(point)}`} action="Clone" fieldOf="name" onSubmit=${start} onClose=${onClose}>
+      <${Field} label="Name of the new bucket" name="name" required minlength="3" maxlength="63" />
       <${FolderField} />
       <p class="muted">The new bucket is private and writable. It shares the stored content with ${bucket}, so nothing is copied.</p>
     <//>
   `;
 }
 
-function Job({ bucket, job, onUndo, onChange }) {
+function Job({ bucket, job }) {
   const done = describeCounts(job.counts, { created: job.kind === "restore" ? "restored" : "created", replaced: "replaced", deleted: "deleted", skipped: "skipped" });
-  const cancel = () => callApi("DELETE", bucketPath(bucket, `/jobs/${encodeURIComponent(job.id)}`)).then(onChange, notifyError);
+  const cancel = () => openConfirm({
+    title: "Stop the job",
+    action: "Stop",
+    text: "The objects that the job has already changed stay as they are.",
+    onSubmit: () => callApi("DELETE", bucketPath(bucket, `/jobs/${encodeURIComponent(job.id)}`)),
+  });
   const [into] = job.target.split("/");
   const prefix = job.target.slice(into.length + 1);
   const titles = {
@@ -92,8 +96,8 @@ function Job({ bucket, job, onUndo, onChange }) {
       <div class="inline">
         <span><strong>${titles[job.kind]}</strong> <${Badge} kind=${STATES[job.state]}>${job.state}<//>
           <small>${toSentence(done || "No changes")} Started ${relativeTime(job.started)} by ${job.started_by}.</small></span>
-        ${job.state === "running" && html`<button class="secondary" onClick=${cancel}>Cancel</button>`}
-        ${job.state !== "running" && job.undo && html`<button class="secondary" onClick=${() => onUndo(job.undo, prefix)}>Undo</button>`}
+        ${job.state === "running" && html`<button class="secondary" onClick=${cancel}>Stop</button>`}
+        ${job.state !== "running" && job.undo && html`<button class="secondary" onClick=${() => openDialog(Restore, { bucket, point: job.undo, folder: prefix })}>Undo</button>`}
       </div>
       ${job.state === "running" && html`<progress aria-label="Running" />`}
       <${EncryptionWarnings} counts=${job.counts} />
@@ -103,15 +107,14 @@ function Job({ bucket, job, onUndo, onChange }) {
   `;
 }
 
-// Lists the running jobs and the most recent finished jobs. A change of `round` reloads the list without waiting for
-// the next poll.
-export function Jobs({ bucket, round, onUndo }) {
-  const found = useLoaded((signal) => callApi("GET", bucketPath(bucket, "/jobs"), undefined, { signal }), [bucket, round], PROGRESS_MS);
+// Lists the running jobs and the most recent finished jobs.
+export function Jobs({ bucket }) {
+  const found = useCurrent(getter(bucketPath(bucket, "/jobs")), [bucket], PROGRESS_MS);
   const jobs = (found.data?.jobs ?? []).toSorted((a, b) => b.id - a.id).filter(({ state }, index) => state === "running" || index < FINISHED_JOBS_SHOWN);
   return jobs.length > 0 && html`
     <section class="card"><h2>Jobs</h2>
       ${found.error && html`<p class="problem" role="alert">This list may be out of date. ${toSentence(found.error.message)}</p>`}
-      <ul class="plain jobs">${jobs.map((job) => html`<${Job} key=${job.id} bucket=${bucket} job=${job} onUndo=${onUndo} onChange=${found.reload} />`)}</ul>
+      <ul class="plain jobs">${jobs.map((job) => html`<${Job} key=${job.id} bucket=${bucket} job=${job} />`)}</ul>
     </section>
   `;
 }

@@ -1,10 +1,10 @@
 // A live view of a bucket's changes, newest first, with buttons that turn the change feed on and off.
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
+import { ActionButton } from "../../parts/action.js";
 import { bucketPath, callApi, pause, queryString } from "../../parts/api.js";
 import { Badge, Empty, LoadError } from "../../parts/fields.js";
 import { formatSize, fullTime } from "../../parts/format.js";
-import { notifyError } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
 
 const SHOWN = 200;
@@ -64,7 +64,7 @@ export function Changes({ route: { name: bucket, rest: prefix } }) {
   const [round, setRound] = useState(0);
   const { changes, error, isLive } = useChanges(bucket, prefix, round);
   const restart = () => setRound(round + 1);
-  const switchFeed = (feed) => callApi("PUT", bucketPath(bucket, "/feed"), { feed }).then(restart, notifyError);
+  const switchFeed = (feed) => callApi("PUT", bucketPath(bucket, "/feed"), { feed }).then(restart);
   const isOff = error?.code === "FeedOff";
   return html`
     <main>
@@ -79,13 +79,13 @@ export function Changes({ route: { name: bucket, rest: prefix } }) {
         <h2>Live changes</h2>
         ${isOff && html`
           <${Empty} icon="bucket" title="The change feed of this bucket is off">
-            <button onClick=${() => switchFeed(true)}>Turn on the feed</button>
+            <${ActionButton} onRun=${() => switchFeed(true)}>Turn on the feed<//>
           <//>
         `}
         ${error && !isOff && html`<${LoadError} error=${error} retry=${restart} />`}
         ${isLive && changes.length === 0 && html`<p class="muted">Waiting for changes.</p>`}
         <ol aria-label="Changes">${changes.map((change) => html`<${Change} key=${change.cursor} change=${change} />`)}</ol>
-        ${isLive && html`<button class="secondary" onClick=${() => switchFeed(false)}>Turn off the feed, unless a target needs it</button>`}
+        ${isLive && html`<${ActionButton} class="secondary" onRun=${() => switchFeed(false)}>Turn off the feed, unless a target needs it<//>`}
       </section>
     </main>
   `;

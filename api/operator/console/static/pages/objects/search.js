@@ -12,7 +12,7 @@ const MIB = 2 ** 20;
 
 const FIELDS = [
   [["tags", "Tags", { placeholder: "Such as team=sales, draft" }], ["meta", "Metadata", { placeholder: "Such as author=ann" }]],
-  [["match", "Name", { placeholder: "Such as *.jpg" }], ["type", "Content type", { placeholder: "Such as image/*" }]],
+  [["contains", "Name contains", { placeholder: "Such as report .pdf" }], ["type", "Content type", { placeholder: "Such as image/*" }]],
   [["larger", "Larger than, in MiB", { type: "number", min: 0, step: "any" }], ["smaller", "Smaller than, in MiB", { type: "number", min: 0, step: "any" }]],
   [["created_after", "Stored after", { type: "datetime-local" }], ["created_before", "Stored before", { type: "datetime-local" }]],
 ];
@@ -24,7 +24,7 @@ const pairsToQuery = (text) => String(new URLSearchParams(text.split(",").filter
 })));
 const mibToBytes = (text) => Math.round(text * MIB);
 const toIsoTime = (text) => new Date(text).toJSON() ?? text;
-const CONVERTERS = { tags: pairsToQuery, meta: pairsToQuery, match: String, type: String, larger: mibToBytes, smaller: mibToBytes, created_after: toIsoTime, created_before: toIsoTime };
+const CONVERTERS = { tags: pairsToQuery, meta: pairsToQuery, contains: String, type: String, larger: mibToBytes, smaller: mibToBytes, created_after: toIsoTime, created_before: toIsoTime };
 
 function Results({ bucket, parameters }) {
   const [{ objects, denied, cursor, error }, setFound] = useState({ objects: [], denied: 0 });
@@ -79,7 +79,7 @@ export function Search({ route: { name: bucket, rest: prefix, query: given } }) 
       </header>
       <form class="card" key=${search} onSubmit=${submit}>
         ${FIELDS.map((row) => html`<div class="pair">${row.map(([name, label, more]) => html`
-          <label>${label}<input name=${name} defaultValue=${given[name] ?? ""} spellcheck="false" autocapitalize="off" ...${more} /></label>
+          <label>${label}<input name=${name} defaultValue=${given[name] ?? ""} autocapitalize="off" ...${more} /></label>
         `)}</div>`)}
         <div class="inline"><span class="muted">An object must meet all conditions.</span><button><${Icon} name="search" /> Search</button></div>
       </form>

@@ -1,56 +1,72 @@
-// The dialog that shares an object or a folder, either with revocable links or by making it public.
+// The dialog that shares an object or a folder: with a person, by revocable links, or by making it public.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, callApi, createSharedLink, findReachableOrigin, queryString } from "../../parts/api.js";
-import { Dialog } from "../../parts/dialog.js";
-import { CopyField, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { bucketPath, callApi, createSharedLink, findReachableOrigin, getter, hasPermission, queryString } from "../../parts/api.js";
+import { Dialog, openConfirm } from "../../parts/dialog.js";
+import { CopyField, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
+import { Form } from "../../parts/form.js";
 import { fullTime } from "../../parts/format.js";
-import { notify, notifyError } from "../../parts/notices.js";
+import { Radios } from "../../parts/inputs.js";
+import { FolderAccess } from "./folder_access.js";
 
 const DAY_S = 86400;
 const PRESIGNED_LIFETIMES = [["1 hour", 3600], ["1 day", DAY_S], ["7 days", 7 * DAY_S]];
 const LIFETIMES = [...PRESIGNED_LIFETIMES, ["30 days", 30 * DAY_S], ["1 year", 365 * DAY_S], ["No expiry", 0]];
+const PUBLIC_ACCESS = [["private", "Not public"], ["read", "Anyone can read the objects"], ["list", "Anyone can read and list the objects"]];
 
-const Lifetimes = ({ choices, chosen, onChoose }) => html`
-  <fieldset>
-    <legend>Link expires after</legend>
-    <div class="choices">
-      ${choices.map(([text, seconds]) => html`
-        <label><input type="radio" name="lifetime" checked=${seconds === chosen} onChange=${() => onChoose(seconds)} /> ${text}</label>
-      `)}
-    </div>
-  </fieldset>
+// The form that creates a link. `onCreate` receives the lifetime in seconds.
+const LinkForm = ({ choices, initial, onCreate, children }) => html`
+  <${Form} action="Create a link" buttons=${({ submit }) => submit} onSubmit=${(form) => onCreate(Number(form.get("lifetime")))}>
+    <fieldset>
+      <legend>Link expires after</legend>
+      <div class="choices">
+        ${choices.map(([text, seconds]) => html`<label><input type="radio" name="lifetime" value=${seconds} defaultChecked=${seconds === initial} /> ${text}</label>`)}
+      </div>
+    </fieldset>
+    <p class="muted">${children}</p>
+  <//>
 `;
 
-// A presigned link, which the server does not store. It also works with temporary credentials, and if only the console
-// is reachable.
-function PresignedLink({ bucket, name }) {
-  const [lifetime, setLifetime] = useState(DAY_S);
-  const presigned = useLoaded(() => createSharedLink(bucket, name, { expires_s: lifetime }), [lifetime]);
+// A presigned link, which the server does not store. It is the only kind that temporary credentials can create, and it
+// expires with them.
+function PresignedLink({ bucket, name, endsAt }) {
+  const [link, setLink] = useState();
+  async function create(lifetime) {
+    setLink({ url: await createSharedLink(bucket, name, { expires_s: lifetime }), until: Math.min(Date.now() + 1000 * lifetime, endsAt) });
+  }
   return html`
-    <${Lifetimes} choices=${PRESIGNED_LIFETIMES} chosen=${lifetime} onChoose=${setLifetime} />
-    <${WhenLoaded} loaded=${presigned}>${(url) => html`<${CopyField} label="Link" text=${url} />`}<//>
-    <p class="muted">Anyone with the link can read this object until the link expires. The link also stops working when your access key or your session is no longer valid.</p>
+    <section>
+      <${LinkForm} choices=${PRESIGNED_LIFETIMES} initial=${3600} onCreate=${create}>
+        Anyone with the link can read this object. You cannot revoke the link, and signing out does not end it.
+        ${endsAt < Infinity && ` It expires with your sign-in at the latest, on ${fullTime(endsAt)}.`}
+      <//>
+    </section>
+    ${link && html`<section><${CopyField} label="Link" text=${link.url} /><p class="muted">The link works until ${fullTime(link.until)}.</p></section>`}
   `;
 }
 
 // Lists, creates and revokes the links to an object or folder. For a folder, the list includes links to its content.
-function Links({ bucket, name, isFolder, origin }) {
-  const [lifetime, setLifetime] = useState(7 * DAY_S);
+function Links({ bucket, name, isFolder, base }) {
   const [shownId, setShownId] = useState();
   const path = bucketPath(bucket, "/links");
-  const listed = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [bucket]);
+  const listed = useCurrent(getter(path), [bucket]);
   const links = (listed.data?.links ?? []).filter(({ key }) => (isFolder ? key.startsWith(name) : key === name)).reverse();
   const shown = links.find(({ id }) => id === shownId);
-  const create = () => callApi("POST", path, { key: name, expires_s: lifetime }).then(({ id }) => setShownId(id), notifyError).then(listed.reload);
-  const revoke = ({ id }) => callApi("DELETE", `${path}/${id}`).then(() => notify("The link was revoked."), notifyError).then(listed.reload);
+  const create = async (lifetime) => setShownId((await callApi("POST", path, { key: name, expires_s: lifetime })).id);
+  const revoke = ({ id, key }) => openConfirm({
+    title: "Revoke the link",
+    action: "Revoke",
+    text: `This link to ${bucket}/${key} stops working for everybody who has it.`,
+    onSubmit: () => callApi("DELETE", `${path}/${id}`),
+    notice: "The link was revoked.",
+  });
   return html`
     <section>
-      <${Lifetimes} choices=${LIFETIMES} chosen=${lifetime} onChoose=${setLifetime} />
-      <p class="muted">Anyone with the link can ${isFolder ? "list and read this folder" : "read this object"}. The link stops working if your access key is no longer valid.</p>
-      <button onClick=${create}>Create a link</button>
+      <${LinkForm} choices=${LIFETIMES} initial=${7 * DAY_S} onCreate=${create}>
+        Anyone with the link can ${isFolder ? "list and read this folder" : "read this object"}, until the link expires, you revoke it, or your access key is no longer valid.
+      <//>
     </section>
-    ${shown && html`<section><${CopyField} label="Link" text=${origin + shown.path} /></section>`}
+    ${shown && html`<section><${CopyField} label="Link" text=${base + shown.path} /></section>`}
     <${WhenLoaded} loaded=${listed}>${() => links.length > 0 && html`
       <section>
         <h3>Links</h3>
@@ -68,40 +84,34 @@ function Links({ bucket, name, isFolder, origin }) {
   `;
 }
 
-// The switches that make a folder public. Renders nothing if the user may not read the bucket's policy.
-function PublicFolder({ bucket, folder, origin, onChange }) {
-  const report = useLoaded((signal) => callApi("GET", bucketPath(bucket, "/access"), undefined, { signal }), [bucket]);
+// The form that makes a folder public. Renders nothing if the user may not read the bucket's policy.
+function PublicFolder({ bucket, folder, origin, isReached }) {
+  const load = getter(bucketPath(bucket, "/access"));
+  const report = useCurrent(load, [bucket]);
   if (!report.data) return null;
+  const ownOf = ({ public_folders: folders = [] }) => folders.find((one) => one.folder === folder);
+  const levelOf = (found) => (ownOf(found) ? (ownOf(found).listing ? "list" : "read") : "private");
   const { access, public_folders: folders = [], still_public: exposures = [] } = report.data;
+  const own = ownOf(report.data);
   const other = exposures.find(({ by }) => !by.startsWith("the public "));
-  const own = folders.find((one) => one.folder === folder);
   const publicParent = access === "public-read" ? { folder: "" } : folders.find((one) => one !== own && folder.startsWith(one.folder));
   const path = bucketPath(bucket, `/public${queryString({ folder }) || "?folder="}`);
-  async function change(event, method, body) {
-    const input = event.target;
-    await callApi(method, path, body).catch((error) => {
-      if (error.code !== "StillPublic") input.checked = !input.checked;
-      notifyError(error);
-    });
-    report.reload();
-    onChange();
-  }
+  const save = (form) => (form.get("level") === "private" ? callApi("DELETE", path) : callApi("PUT", path, { listing: form.get("level") === "list" }));
   return html`
     <section>
-      <label><input type="checkbox" role="switch" checked=${Boolean(own)} onChange=${(event) => change(event, own ? "DELETE" : "PUT")} /> Public: anyone can read the objects</label>
-      ${own && html`
-        <label><input type="checkbox" role="switch" checked=${own.listing} onChange=${(event) => change(event, "PUT", { listing: !own.listing })} /> Anyone can also list the objects</label>
-        <${CopyField} label="Base URL of the objects" text=${`${origin}/${bucket}/${folder.split("/").map(encodeURIComponent).join("/")}`} />
-      `}
+      <${Form} load=${load} edited=${levelOf} onSubmit=${save} notice="The public access is saved.">${(found) => html`
+        <${Radios} legend="Public access" name="level" value=${levelOf(found)} options=${PUBLIC_ACCESS} />
+      `}<//>
+      ${own && html`<${CopyField} label="Base URL of the objects" text=${`${origin}/${bucket}/${folder.split("/").map(encodeURIComponent).join("/")}`} />`}
+      ${own && !isReached && html`<p class="muted">This browser cannot reach that address. Replace it with one that others can reach, or set <code>s3.public_url</code>.</p>`}
       ${publicParent && html`<p class="muted">The objects are already public, because ${bucket}/${publicParent.folder} is public.</p>`}
       ${!own && !publicParent && other && html`<p class="muted">The objects may be public anyway, because of ${other.by}.</p>`}
     </section>
   `;
 }
 
-// `name` is an object key or a folder, and is empty for the entire bucket. `onChange` is called after public access has
-// changed.
-export function Share({ session, bucket, name, onChange, onClose }) {
+// `name` is an object key or a folder, and is empty for the entire bucket.
+export function Share({ session, bucket, name, onClose }) {
   const isFolder = name === "" || name.endsWith("/");
   const isTemporary = Boolean(session.role || session.dn || session.issuer);
   const address = useLoaded(async () => {
@@ -109,19 +119,21 @@ export function Share({ session, bucket, name, onChange, onClose }) {
     const reached = endpoint.is_public ? endpoint.url : await findReachableOrigin(endpoint);
     return { origin: reached || endpoint.url, isReached: Boolean(reached) };
   }, []);
+  function links({ origin, isReached }) {
+    if (!isTemporary && !name.startsWith("/")) {
+      return html`<${Links} bucket=${bucket} name=${name} isFolder=${isFolder} base=${isReached ? origin : new URL("objects", location.href).href} />`;
+    }
+    if (!isFolder) return html`<${PresignedLink} bucket=${bucket} name=${name} endsAt=${isTemporary ? 1000 * session.expires_s : Infinity} />`;
+    return html`<section><p class="muted">${isTemporary ? "A link to a folder needs a sign-in with an access key." : "A folder whose name begins with a slash cannot have a link."} You can share its files one by one.</p></section>`;
+  }
   return html`
     <${Dialog} title=${isFolder ? `Share ${bucket}/${name}` : "Share a link"} onClose=${onClose}>
       <div class="sharing">
-        <${WhenLoaded} loaded=${address}>${({ origin, isReached }) => {
-          if (!isFolder && (isTemporary || !isReached || name.startsWith("/"))) return html`<${PresignedLink} bucket=${bucket} name=${name} />`;
-          return html`
-            ${!isReached && html`<p class="muted">This browser cannot reach the object port at ${origin}. In each link, replace that address with one that the recipients can reach, or set <code>s3.public_url</code>.</p>`}
-            ${isFolder && html`<${PublicFolder} bucket=${bucket} folder=${name} origin=${origin} onChange=${onChange} />`}
-            ${isTemporary
-              ? html`<p class="muted">A link to a folder needs an access key. Sign in with one to create it.</p>`
-              : html`<${Links} bucket=${bucket} name=${name} isFolder=${isFolder} origin=${origin} />`}
-          `;
-        }}<//>
+        ${isFolder && ["ReadUsers", "ManageUsers"].every((action) => hasPermission(session, action)) && html`<${FolderAccess} bucket=${bucket} folder=${name} />`}
+        <${WhenLoaded} loaded=${address}>${(found) => html`
+          ${links(found)}
+          ${isFolder && html`<${PublicFolder} bucket=${bucket} folder=${name} ...${found} />`}
+        `}<//>
       </div>
     <//>
   `;

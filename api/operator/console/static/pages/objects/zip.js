@@ -1,35 +1,44 @@
 // Downloads objects and folders as one zip file. The dialog first summarizes the file, and lists the objects that
 // cannot be read.
 
-import { html } from "../../vendor/preact.js";
+import { html, useState } from "../../vendor/preact.js";
 import { callApi } from "../../parts/api.js";
-import { Dialog } from "../../parts/dialog.js";
-import { ObjectErrors, useLoaded } from "../../parts/fields.js";
+import { FormDialog } from "../../parts/dialog.js";
+import { ObjectErrors } from "../../parts/fields.js";
+import { Plan } from "../../parts/form.js";
 import { formatSize, plural } from "../../parts/format.js";
-import { Icon } from "../../parts/icons.js";
+import { addDownloadFrame } from "./download.js";
 
-// `chosen` is { keys, prefixes }, all of which are inside `folder`.
-export function Zip({ bucket, folder, chosen, onClose }) {
-  const relative = (keys) => keys.map((key) => key.slice(folder.length));
-  const selection = { bucket, folder, keys: relative(chosen.keys), prefixes: relative(chosen.prefixes) };
-  const { data: plan, error } = useLoaded((signal) => callApi("POST", "/zip", selection, { signal }), []);
-  const hasUnreadable = plan?.unreadable.length > 0;
+// Only the submission of a form makes a browser stream the response to a POST into a file.
+function submitTicket(ticket) {
+  const frame = addDownloadFrame();
+  const form = Object.assign(document.createElement("form"), { method: "post", action: "zip", target: frame.name });
+  form.append(Object.assign(document.createElement("input"), { type: "hidden", name: "ticket", value: ticket }));
+  frame.append(form);
+  form.submit();
+}
+
+const describePlan = ({ objects, bytes, renamed, unreadable }) => html`
+  <p>The zip file contains <strong>${plural(objects, "object")}</strong> (${formatSize(bytes)}).</p>
+  ${renamed > 0 && html`<p class="muted">${plural(renamed, "name is", "names are")} changed, so that the file unpacks safely on every system.</p>`}
+  ${unreadable.length > 0 && html`<${ObjectErrors} title=${`${plural(unreadable.length, "object")} cannot be read:`} items=${unreadable} />`}
+`;
+
+// `chosen` is a selection inside `folder`.
+export function Zip({ bucket, folder, chosen: { keys, prefixes, without }, onClose }) {
+  const [plan, setPlan] = useState();
+  const relative = (names) => names.map((name) => name.slice(folder.length));
+  const { true: folders = [], false: files = [] } = Object.groupBy(relative([...without]), (name) => name.endsWith("/"));
+  const selection = { bucket, folder, keys: relative(keys), prefixes: relative(prefixes), without: files, without_prefixes: folders };
+  async function load(_, signal) {
+    const found = await callApi("POST", "/zip", selection, { signal });
+    setPlan(found);
+    return found;
+  }
   return html`
-    <${Dialog} title="Download as a zip file" onClose=${onClose}>
-      <form method="post" action="zip" onSubmit=${() => setTimeout(onClose)}>
-        ${!plan && !error && html`<p aria-busy="true">Checking the objects…</p>`}
-        ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${error.message}</p>`}
-        ${plan && html`
-          <input type="hidden" name="ticket" value=${plan.ticket} />
-          <p>The zip file contains <strong>${plural(plan.objects, "object")}</strong> (${formatSize(plan.bytes)}).</p>
-          ${plan.renamed > 0 && html`<p class="muted">${plural(plan.renamed, "name is", "names are")} changed, so that the file unpacks safely on every system.</p>`}
-          ${hasUnreadable && html`<${ObjectErrors} title=${`${plural(plan.unreadable.length, "object")} cannot be read:`} items=${plan.unreadable} />`}
-        `}
-        <footer>
-          <button type="button" class="secondary" onClick=${onClose}>Cancel</button>
-          <button type="submit" disabled=${!plan?.objects}><${Icon} name="download" /> ${hasUnreadable ? "Download the others" : "Download"}</button>
-        </footer>
-      </form>
+    <${FormDialog} title="Download as a zip file" action=${plan?.unreadable.length ? "Download the others" : "Download"} disabled=${!plan?.objects}
+      onSubmit=${() => submitTicket(plan.ticket)} onClose=${onClose}>
+      <${Plan} load=${load}>${describePlan}<//>
     <//>
   `;
 }
