@@ -119,7 +119,6 @@ from cluster.memory import memory_budget
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
-from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.targets import Target
@@ -302,7 +301,7 @@ def _add_object_port(
     edges = EdgeRegistry(meta, deadline_s)
     edge_calls = EdgeReportAndEvictionHandlers(edges, config.cluster_id, data.nodes.space)
 
-    space, gate = data.nodes.space, PrimaryGate(MetaCalls(meta, config.timings), data.nodes.space)
+    gate = PrimaryGate(data.nodes.space)
     standby_handler = cache(partial(_standby_handler, config, data))
 
     async def route_if_primary(request: Request) -> Response:
@@ -312,7 +311,7 @@ def _add_object_port(
     def route(request: Request) -> Awaitable[Response]:
         if request.path == standby_protocol.PATH and standby_protocol.CREDENTIAL in request.headers:
             return standby_handler()(request)
-        if space.why_not_primary or not gate.has_started:
+        if not gate.admit_nowait():
             return route_if_primary(request)
         if request.claimed and not request.edge and not is_public_address(request.client):
             data.nodes.workers.unknown_proxy = request.client, trio.current_time()
@@ -348,7 +347,11 @@ def _add_object_port(
         )
 
     connections, limit = (
-        Connections(_object_port_limits(config), router.error, LinkKeys(meta, config.cluster_id).find),
+        Connections(
+            _object_port_limits(config),
+            router.error,
+            LinkKeys(meta, config.cluster_id, is_standby=data.nodes.space.is_standby).find,
+        ),
         AdaptiveRequestLimit(limits, config.timings),
     )
     connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_request_count + edges.waiting
@@ -429,12 +432,13 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
     subjects = ROUTE_PREFIXES | {b"events": (), b"traffic": (), b"settings": ()}
     behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))
-    zips = ZipDownloads(router.rest.handle, config.limits, _metadata_deadline_s(config))
+    guard = parts.primary_gate.guard
+    zips = ZipDownloads(guard(router.rest.handle), config.limits, _metadata_deadline_s(config))
     gate = ApiGateway(
-        router.rest.handle,
+        guard(router.rest.handle),
         lambda request: behind_gate().handle(request),
-        router.s3.handle,
-        router.iam.handle,
+        guard(router.s3.handle),
+        guard(router.iam.handle),
         zips,
         router.visits.handle,
         Navigation(meta, authenticator, parts.authorizer),

@@ -276,7 +276,7 @@ async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Con
 
 async def _create_default_bucket(apps: ApiComponents, config: Config) -> float:
     """Create the bucket `default` if it does not exist. Return infinity, so that the worker does not run again."""
-    await apps.primary_gate.wait_for_standbys()
+    await apps.nodes.space.read()
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
     found = None

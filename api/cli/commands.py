@@ -73,6 +73,7 @@ _STANDBY = {
     "add": ".standby:add",
     "set": ".standby:change",
     "remove": ".standby:remove",
+    "skip": ".standby:skip",
     "drill": ".standby:drill",
     "promote": ".standby:promote",
 }

@@ -8,6 +8,7 @@ from pathlib import Path
 from urllib.parse import quote, urlsplit
 
 import click
+from msgspec.structs import replace
 
 from api.cli.options import (
     TEXT,
@@ -37,8 +38,9 @@ from api.operator.schema import (
 from api.operator.standby.protocol import parse_standby_token
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.local.standby import read_standby_record
+from cluster.local.standby import RESTARTING_PID_FILE, read_standby_record
 from cluster.ports import is_loopback
+from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
 lazy from api.host.standby.drill import run_drill
@@ -46,7 +48,7 @@ lazy from api.host.standby.drill import run_drill
 _UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
 RESTART_TIMEOUT_S = 300.0
 _STOPPED_S = 20.0
-"""How long no process may hold the server's folder before it counts as stopped. A restart releases it briefly."""
+"""How long no process may hold the server's folder before it counts as stopped."""
 _BANDWIDTH_HELP = "The bytes per second that the standby may fetch, such as 10MiB; 0 means no limit."
 
 
@@ -143,6 +145,26 @@ def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> N
 
 
 @click.command()
+@yes_option
+@uses_operator_port
+def skip(yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
+    """Serve clients without waiting for the standbys.
+
+    After a start, a primary waits for a call from each standby, because one of them may have replaced it. This command
+    ends that wait until the next start. The standbys stay registered.
+    """
+    operator = cluster.operator()
+    is_waiting = decode(operator.call("GET", "/status"), StatusFacts).role == "waiting"
+    if is_waiting and not yes:
+        print_message("if a standby was promoted, both sites will accept writes, and those at this site will be lost")
+        confirm()
+    if is_waiting or yes:
+        operator.call("DELETE", "/standby-wait").body()
+    outcome = "no longer waits" if is_waiting else "does not wait"
+    print_json({"was_waiting": is_waiting}) if as_json else print_message(f"this site {outcome} for its standbys")
+
+
+@click.command()
 @click.option("--force", is_flag=True, help="Promote even if the primary is unreachable, or content is missing.")
 @plan_option
 @yes_option
@@ -151,8 +173,10 @@ def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> N
 def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: bool) -> None:
     """Make this standby the primary.
 
-    The old primary stops serving first, so no write is lost. With --force, the changes that have not arrived are lost,
-    and the old primary serves until this site can reach it.
+    The old primary stops serving first, so no write is lost. If the promotion fails, the old primary serves again.
+
+    Use --force only if the primary is lost. The changes that have not arrived are then lost too, and an old primary
+    that still runs serves until this site can reach it.
     """
     config = load_cluster_config(directory)
     home, record = config.home, read_standby_record(config.base)
@@ -160,7 +184,7 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     if record is not None and record.stage != "following":  # an earlier command may have been interrupted
         print_message("this site was promoted earlier; waiting for its server")
         _wait_until_primary(home)
-        is_fence_pending = (record := read_standby_record(config.base)) is not None and record.stage == "promoted"
+        is_fence_pending = _is_fence_pending(home)
         if as_json:
             print_json({"is_done": True, "is_fence_pending": is_fence_pending})
         else:
@@ -176,33 +200,47 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     if not yes:
         _print_promotion_plan(found, force=force)
         confirm()
-    while not (found := _request_promotion(home, PromotionRequest(force))).is_done:
-        _print_promotion_progress(found)
-        time.sleep(2)
+    found = _run_promotion(home, found, force=force)
     if not as_json:
         _print_promoted_state(found)
     _wait_until_primary(home)
     print_json(found) if as_json else click.echo("this site is the primary")
-    if not found.has_fenced:
+    if _is_fence_pending(home):
         print_message(_UNFENCED_WARNING)
     print_message(f"point the clients to it. Background work is paused until you run: {resume}")
 
 
-def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
+def _run_promotion(directory: str, found: Promotion, *, force: bool) -> Promotion:
+    """Repeat the request until the promotion is decided. Each request waits for some seconds."""
     try:
-        with Client(find_connection_settings(directory, None, operator=True), attempts=1) as client:
-            return decode(client.send_json("POST", "/promotion", request), Promotion)
-    except Unavailable as error:
-        if not request.force and not request.plan:
-            error.message += ". Run the command again, or with --force if the primary is lost"
-        raise
+        while not (found := _request_promotion(directory, PromotionRequest(force))).is_done:
+            _print_promotion_progress(found)
+    except TrilithError as error:
+        record = read_standby_record(load_cluster_config(directory).base)
+        if record is None or record.stage == "following" or error.code == "NotStored":
+            if error.code == "StandbyBehind":
+                error.message += ". `trilith standby promote --help` says what to do if the primary is lost"
+            raise
+        # The server has restarted between two requests. Only a forced promotion ends without all changes.
+        return replace(found, is_done=True, has_fenced=record.may_have_fenced, is_lossless=not force)
+    return found
+
+
+def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
+    with Client(find_connection_settings(directory, None, operator=True), attempts=1) as client:
+        return decode(client.send_json("POST", "/promotion", request), Promotion)
+
+
+def _is_fence_pending(directory: str) -> bool:
+    record = read_standby_record(load_cluster_config(directory).base)
+    return record is not None and record.stage == "promoted" and not record.may_have_fenced
 
 
 def _print_promotion_progress(found: Promotion) -> None:
     left = found.problem or f"{human_bytes(found.behind_bytes)} are left"
     primary = "the primary still serves clients"
     if found.has_fenced:
-        primary = "the primary is fenced; `trilith standby remove NAME --force` there lets it serve again"
+        primary = "the primary has stopped serving"
     print_message(escape_for_terminal(f"catching up: {left} ({primary})"))
 
 
@@ -234,7 +272,8 @@ def _wait_until_primary(directory: str) -> None:
     began = running_at = time.monotonic()
     role = ""
     while role != "replaced" and (now := time.monotonic()) < began + RESTART_TIMEOUT_S:
-        if has_running_supervisor(work_folder_if_running(Path(directory))):
+        folder = Path(directory)
+        if has_running_supervisor(work_folder_if_running(folder)) or read_pid(folder / RESTARTING_PID_FILE):
             running_at = now
         elif now > running_at + _STOPPED_S:
             raise Unavailable("NotRunning", "the server is not running; start it, and it serves as the primary")
@@ -249,7 +288,7 @@ def _wait_until_primary(directory: str) -> None:
         time.sleep(0.2)
     if role == "replaced":
         raise Refused("NotAStandby", "another site has replaced this one; make this site its standby first")
-    raise Unavailable("NotReady", "the server has not come back; see its output. Its next start finishes the promotion")
+    raise Unavailable("NotReady", "the server is not ready yet; see its output. Its start finishes the promotion")
 
 
 @click.command()

@@ -60,6 +60,8 @@ def startup_wait_reason(facts: StatusJson, own: Collection[str], failed: Collect
 
 def may_discover_more_nodes(facts: StatusJson, own: Collection[str]) -> bool:
     """Return whether the status lacks a node or a quorum that the API process may simply not have contacted yet."""
+    if facts.get("role") == "waiting":  # the operator may have to act
+        return False
     is_blocked = facts["state"] == "unavailable" and not _is_cluster_forming(facts)
     return is_blocked or not all(up or name in own for name, up in _is_up_by_node(facts).items())
 
@@ -109,6 +111,8 @@ def find_not_ready_reasons(
             if _is_waiting_for_hosts_to_join(facts)
             else None
         )
+    if facts.get("role") == "waiting":  # counts as started, or else a service manager would stop the host
+        return NotReadyReasons(False, nodes, _describe_wait_for_standbys(facts) or cluster, waits_for_hosts=True)
     reads = facts.get("role") != "replaced" and any(map(_serves_reads, facts["chunkds"]))
     serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
     return NotReadyReasons(
@@ -150,6 +154,11 @@ def _describe_lost_quorum(facts: StatusJson) -> str:
         elif one["subject"] == "members" and _FORK_MARKER in one["text"]:
             text += f"\n  {one['text']}" + f": `{one['command']}`" * bool(one["command"])
     return text
+
+
+def _describe_wait_for_standbys(facts: StatusJson) -> str:
+    found = (one for one in facts["findings"] if (one["subject"], one["severity"]) == ("standbys", "unavailable"))
+    return next((f"{one['text']}: `{one['command']}`" for one in found), "")
 
 
 def _upgrade_finding(facts: StatusJson) -> StatusJson | None:

@@ -14,7 +14,8 @@ All checks except `live` and `maintenance` also need the port for other machines
 failed check returns 503, with the reason in a header. Checks are not counted as requests, and the limit on concurrent
 requests does not apply to them, so a busy process still passes them.
 
-A standby and a replaced primary fail `ready` and `cluster`, so that a load balancer sends them no clients.
+A site that is not the primary fails `ready`, `cluster` and `cluster/read`, so that a load balancer sends it no clients.
+But it passes `cluster/read` while it waits for the calls of a standby, which may come through the same load balancer.
 
 The CA certificate for clients (`cluster.local.public`) and the port numbers (`api.runtime.http.ports`) are served in
 the same way.
@@ -152,7 +153,8 @@ class HealthChecker:
         found = await self._read_disks_cached()
         if isinstance(found, str):
             return found
-        if reason := self._nodes.space.why_not_primary:
+        space = self._nodes.space
+        if (reason := space.why_not_primary) and not (check == "read" and space.awaits_standbys):
             return reason
         if check == "read":
             return None if self._nodes.up() else "this process cannot reach any disk"

@@ -16,7 +16,8 @@ _READ_S = 3.0
 class LinkKeys:
     """Remembers the last key of each link. An outdated key grants nothing, because each request is authenticated."""
 
-    def __init__(self, meta: Metadata, cluster_id: str) -> None:
+    def __init__(self, meta: Metadata, cluster_id: str, *, is_standby: bool = False) -> None:
+        self._is_standby = is_standby
         self._meta = meta
         self._cluster_id = cluster_id
         self._keys: dict[tuple[LinkKind, str], bytes] = {}
@@ -24,6 +25,8 @@ class LinkKeys:
     async def find(self, identity: LinkIdentity) -> bytes | LinkRefusal:
         if identity.caller == self._cluster_id:
             return LinkRefusal.OWN_CLUSTER
+        if self._is_standby and identity.kind == "standby":
+            return LinkRefusal.IS_STANDBY
         link = identity.kind, identity.name
         if (key := self._keys.get(link)) is None or link_key_id(key) != identity.key_id:
             try:

@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Callable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import trio
 
@@ -19,6 +19,17 @@ class Standby(Protocol):
     def facts(self) -> StandbyFacts: ...
 
     async def promote(self, *, force: bool, plan: bool) -> Promotion: ...
+
+
+class PendingFence(NamedTuple):
+    """The final fence that the promoted standby `name` has yet to deliver to its old primary at `url`.
+
+    `cause` says why that site may serve clients. It is empty if the handover has already fenced it.
+    """
+
+    name: str
+    url: str
+    cause: str
 
 
 class ApiProcessState:
@@ -38,8 +49,7 @@ class ApiProcessState:
         self._connections = connections
         self.bucket_made = trio.Event()
         self.standby: Standby | None = None
-        self.unfenced: tuple[str, str] | None = None
-        """On a promoted standby: its name and the URL of the old primary, until that primary is fenced."""
+        self.pending_fence: PendingFence | None = None
         self.extras: list[tuple[int, int]] = []
         """The number of requests in progress and of connections in each extra API process (`api.operator.extras`)."""
 

@@ -668,7 +668,7 @@ class StatusFacts(msgspec.Struct):
     * `notes` contain information for administrators that does not affect the state.
     * `clock_unconfirmed_s` is `Clock.unconfirmed_wall_offset_ms` in seconds.
     * `backups` is None on a standby.
-    * `role` is `primary`, `standby`, or `replaced` after the promotion of a standby.
+    * `role` is `primary`, `standby`, `waiting` for its standbys after a start, or `replaced` by one of them.
     * `paused` is true for a restored cluster until it is resumed.
     * `at_risk` is true if one more failure can lose objects. `needs_failed_disks` is true if some objects cannot be
       read without a disk that is down, has failed or is read-only. In both fields, None means not known yet.

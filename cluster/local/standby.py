@@ -11,12 +11,16 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.host_files import STANDBY_FILE
 from cluster.master_key import master_key_for, unwrap_value_if_possible, wrap_value
+lazy from cluster.local.supervisor import wait_until_host_files_saved
 
 REUSED_FOLDER = ".becoming-standby"
 """The subfolder that has a folder's old disk while the server becomes a standby (`api.host.standby.folders`)."""
 
 SET_ASIDE = ".before-standby"
 """The subfolder that has the metadata and keys of the cluster that a standby has replaced."""
+
+RESTARTING_PID_FILE = "run/promoted.pid"
+"""The pid file of a server that restarts for its promotion. The server releases its folders during that restart."""
 
 TOKEN_VARIABLE = "TRILITH_STANDBY"  # noqa: S105 - the name of a variable
 
@@ -26,12 +30,18 @@ fence the old primary."""
 
 
 class StandbyRecord(msgspec.Struct, frozen=True):
-    """The `token` with which the standby was created, its own `secret`, and the id of the `primary` cluster."""
+    """The `token` with which the standby was created, its own `secret`, and the id of the `primary` cluster.
+
+    `handover` is the number of its latest attempt at a promotion. While `may_have_fenced` is set, a standby that
+    follows must lift that attempt's fence. Later, the flag means that the primary has confirmed the fence.
+    """
 
     token: str
     secret: str
     primary: str
     stage: StandbyStage = "following"
+    handover: int = 0
+    may_have_fenced: bool = False
 
     @property
     def is_standby(self) -> bool:
@@ -63,6 +73,12 @@ def write_standby_record(folder: str | Path, record: StandbyRecord) -> None:
     key = master_key_for(Path(folder, "credentials.json"))
     stored = _with_changed_secrets(record, lambda one: wrap_value(one, key))
     write_file(Path(folder, STANDBY_FILE), msgspec.json.encode(stored), 0o600)
+
+
+def store_standby_record(folder: str | Path, record: StandbyRecord) -> None:
+    """Write the record of a running server, and wait until its drives have it. Raises Unavailable (NotStored)."""
+    write_standby_record(folder, record)
+    wait_until_host_files_saved(Path(folder))
 
 
 def _with_changed_secrets(record: StandbyRecord, change: Callable[[str], str]) -> StandbyRecord:

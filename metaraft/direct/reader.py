@@ -9,8 +9,8 @@ Rules:
 * A listing waits until a database has applied its read index, because running it would cost the leader milliseconds.
 * While the leader's drive is stalled, a follower on this host answers at the leader's commit index.
 * When in doubt, the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
-  database yet, if the member runs another version, and after any error. So a corrupt row is always handled by the
-  member.
+  database yet, if the member runs another version, if the cluster is fenced, and after any error. So a corrupt row is
+  always handled by the member.
 """
 
 import mmap
@@ -67,7 +67,7 @@ from metaraft.query.objects import get_object_in_bucket
 from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
-from metaraft.rows.lookups import access_changes_since, bucket_row
+from metaraft.rows.lookups import access_changes_since, bucket_row, read_cluster_state
 from metaraft.rows.page_checksums import PageChecksums
 from metaraft.rows.schema import SCHEMA
 from metaraft.rows.verified_pages import VerifiedTree
@@ -242,7 +242,7 @@ class DirectReader:
         except lmdb.MapResizedError:
             member.in_use.cancel()
             return None
-        except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
+        except (lmdb.Error, Corrupt, _Fenced, AssertionError, *UNDECODABLE):
             return None
         # Discard the result if the member has exited: its next process has a new LMDB lock table, so it may have
         # overwritten the pages that were being read.
@@ -254,14 +254,14 @@ class DirectReader:
         shared, pages = self._shared, rows.pages
         shared_by = pages.tree.checksums, pages.commit.transaction, query.bucket, known
         if shared[0] != shared_by:
-            shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
+            changes = _access_changes_unless_fenced(rows, known)
+            shared = self._shared = shared_by, bucket_row(rows, query.bucket), *changes
         _, stored_bucket, revision, changed = shared
         return get_object_in_bucket(rows, space, query, stored_bucket), revision, changed
 
     def _run_frequent_query(self, rows: VerifyingReader, query: Query[Any], space: int, known: int) -> DirectReadResult:
-        return FREQUENT_QUERY_FUNCTIONS[type(query)](rows, space, query, self._rows_max), *access_changes_since(
-            rows, known
-        )
+        changes = _access_changes_unless_fenced(rows, known)
+        return FREQUENT_QUERY_FUNCTIONS[type(query)](rows, space, query, self._rows_max), *changes
 
     async def _query_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> DirectReadResult | None:
         """Send a GetObject query to the leader, which answers it directly from its own database. Return None if that
@@ -367,6 +367,16 @@ class DirectReader:
                     held.callback(self._members.remove, member)
                     with member.in_use:
                         await stream.wait_closed()
+
+
+class _Fenced(Exception):
+    """Raised when a direct read finds that a standby has fenced the cluster."""
+
+
+def _access_changes_unless_fenced(rows: VerifyingReader, known: int) -> tuple[int, Subjects]:
+    if (state := read_cluster_state(rows)).fenced_by:
+        raise _Fenced
+    return access_changes_since(rows, known, state)
 
 
 async def _receive_raft_state_memory(stream: TransferStream) -> mmap.mmap:

@@ -77,6 +77,7 @@ class Method(enum.IntEnum):
       `metaraft.direct.notices.Answer`, or empty for an empty query.
     * SEND_COMMIT: there is no body. It requests a heartbeat from the leader.
     * STANDBY, STANDBY_CONTACTS: see `metaraft.protocol.standbys`.
+    * SKIP_STANDBYS: there is no body, and the response is empty. It ends the wait of `metaraft.server.start_wait`.
     """
 
     RAFT = 1
@@ -107,9 +108,14 @@ class Method(enum.IntEnum):
     LOGS = 40
     STANDBY = 50
     STANDBY_CONTACTS = 51
+    SKIP_STANDBYS = 52
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]
+
+type StartState = Literal["waiting", "running", "stopped"]
+"""Whether a member waits for the standbys after a start (`metaraft.server.start_wait`). If its wait is over, the state
+says whether it is connected to a majority that does not include the recipient."""
 
 
 class CommitResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -128,12 +134,15 @@ class ReadResponse(msgspec.Struct, frozen=True, array_like=True):
     be out of date. 0 means unknown, and any rule that was read earlier may be out of date then. `access_changes` lists
     what has changed since the access revision in the request, as far as the member knows
     (`metaraft.protocol.iam.changes`).
+
+    `is_primary` is False if the rows that the query has read are fenced, or if the cluster waits for its standbys.
     """
 
     state_time_ms: int
     answer: msgspec.Raw
     access_revision: int = 0
     access_changes: Subjects = ()
+    is_primary: bool = True
 
 
 class IndexResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -162,7 +171,8 @@ class LeaderUpdate(msgspec.Struct, frozen=True, array_like=True):
     * `retained` has, for each slot that catches up from a snapshot, the index from which all members keep their logs
       for it.
 
-    See `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.server.slowdown` for `slowdown`.
+    See `metaraft.snapshot.log_retention` for `needed_from`, `metaraft.server.slowdown` for `slowdown`, and
+    `metaraft.server.start_wait` for `is_wait_over`.
     """
 
     term: int
@@ -175,6 +185,7 @@ class LeaderUpdate(msgspec.Struct, frozen=True, array_like=True):
     sources: tuple[int, ...] = ()
     slowdown: int = 1
     commit: int = 0
+    is_wait_over: bool = True
 
     def connected_snapshot_sources(self, connected: Container[int]) -> list[int]:
         """Return the slots of the followers that can provide a snapshot and are in `connected`."""
@@ -278,6 +289,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     acknowledged: int = 0
     forks: tuple[int, ...] = ()
     is_outvoted: bool = False
+    start: StartState = "running"
 
     @property
     def first_described_log_index(self) -> int:

@@ -729,3 +729,5 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     collected_ms: int = 0  # the date of the last round of garbage collection; 0 below level 7
     standbys: int = 0
     fenced_by: str = ""  # the standby that has replaced the cluster
+    is_handing_over: bool = False  # whether that standby has yet to report the end of its promotion
+    awaited_standbys: tuple[str, ...] = ()  # the standbys that must call before the cluster serves after its start

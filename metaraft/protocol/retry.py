@@ -30,6 +30,7 @@ Rules:
 import math
 from collections import Counter
 from collections.abc import Buffer, Callable, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from random import Random
 from typing import NamedTuple, Protocol, cast
 
@@ -81,6 +82,10 @@ BUSY_EXTENSION_S = 3 * ATTEMPT_TIMEOUT_S
 DEADLINE_EXTENSION_KEPT_S = 10.0
 """How long a member's report of a slow disk sync keeps extending deadlines. A client polls each member again within
 this time."""
+
+is_serving_client = ContextVar("is_serving_client", default=False)
+"""Whether the current task serves a client. Its queries then fail at a site that is not the primary, while operators
+and background work can still read."""
 
 _RETRYABLE = frozenset(
     {"NotLeader", "NotConnected", "LeadershipLost", "ShuttingDown", "MemberFailed", "DeadlineExceeded"}
@@ -422,6 +427,8 @@ class ReadCall[A](_SingleRequestCall):
         self._retries.record_response(now)
         response = decode_read_response(body)
         self._members.record_state_time(response.state_time_ms, now)
+        if not response.is_primary and is_serving_client.get():
+            raise Unavailable("NotPrimary", "this site is not the primary, so it serves no clients")
         return cast(
             A, self._members.decode_query_result(response.answer, response.access_revision, response.access_changes)
         )

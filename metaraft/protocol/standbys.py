@@ -1,6 +1,7 @@
 """The records of standbys, and the messages with which a standby reads the log (`docs/internals/standby.md`)."""
 
 import hmac
+from typing import ClassVar
 
 import msgspec
 from blake3 import blake3
@@ -11,6 +12,11 @@ from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
 
 STANDBY_LEVEL = 7
+
+HANDOVER_LEVEL = 8
+"""The feature level from which a standby can lift its own fence."""
+
+WAITING_REASON = "this site has started, and waits for its standbys, because one of them may have replaced it"
 
 STANDBYS_MAX = 8
 """The maximum number of standbys of a cluster. Each one reads all new content once."""
@@ -45,6 +51,9 @@ class Standby(msgspec.Struct, frozen=True, array_like=True):
     `digest` is the hash of the token's secret until the standby has enrolled, and then that of the standby's own
     secret. The cluster's keys are encrypted for the public key `recipient`. A `bytes_per_s` of 0 means no limit.
     `reported_ms` is the state time of `report`.
+
+    `handover` is the number of the standby's latest attempt at a promotion. `is_handing_over` means that this attempt
+    has fenced the cluster, and has neither finished nor been given up.
     """
 
     name: str
@@ -54,6 +63,14 @@ class Standby(msgspec.Struct, frozen=True, array_like=True):
     recipient: bytes = b""
     report: StandbyReport | None = None
     reported_ms: int = 0
+    handover: int = 0
+    is_handing_over: bool = False
+
+    added: ClassVar = {"handover": 8, "is_handing_over": 8}
+
+    @property
+    def can_be_promoted(self) -> bool:
+        return self.report is not None and self.report.complete_ms > 0
 
 
 class Predecessor(msgspec.Struct, frozen=True, array_like=True):

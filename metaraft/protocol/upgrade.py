@@ -17,6 +17,7 @@ SAFETY_FIXES: dict[int, tuple[str, ...]] = {
         "a retention holds even if the clock was ahead at the first start",
         "an object that is restored into an encrypted bucket is encrypted",
         "a master key wraps the keys on the drives",
+        "the primary serves again after the promotion of a standby has failed",
     ),
 }
 """The faults that each level above `LEVEL_MIN` corrects. The status names them until an operator raises the level."""

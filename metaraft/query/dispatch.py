@@ -25,6 +25,7 @@ from metaraft.protocol.queries.sign_outs import GetSignOuts
 from metaraft.protocol.queries.slices import ListStewardShares
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.standbys import Standby
 from metaraft.query import (
     backups,
     chunks,
@@ -105,6 +106,8 @@ class QueryAnswer(NamedTuple):
 
     `can_wait` means that the result of a long poll is empty, so the member may delay its response. `needs_entry` means
     that the query refers to a time that can only be read once the log has a later entry.
+
+    `is_fenced` describes the rows that were read. The queries for the space and for the standbys also set `standbys`.
     """
 
     encoded: bytes
@@ -112,6 +115,8 @@ class QueryAnswer(NamedTuple):
     access_changes: Subjects = ()
     can_wait: bool = False
     needs_entry: bool = False
+    is_fenced: bool = False
+    standbys: tuple[Standby, ...] | None = None
 
 
 def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) -> QueryAnswer:
@@ -133,7 +138,10 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) 
         found = _no_such_space(request.space)
     can_wait = type(query) is WatchFeeds and isinstance(found, ChangedFeedsFound) and found.is_empty(query.after)
     needs_entry = type(found) is Failed and found.code == "TimeNotReached"
-    return QueryAnswer(encode(found), *access_changes_since(rows, request.access_revision), can_wait, needs_entry)
+    state = read_cluster_state(rows)
+    revision, changes = access_changes_since(rows, request.access_revision, state)
+    standbys = all_standbys(rows) if type(query) in _QUERIES_CHECKING_STANDBYS else None
+    return QueryAnswer(encode(found), revision, changes, can_wait, needs_entry, bool(state.fenced_by), standbys)
 
 
 def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
@@ -178,7 +186,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
     repair = rows.get(space_key(space, Kind.REPAIR))
     state = read_cluster_state(rows)
     version = state.host_changes + 1 if query.known_disks is not None else 0
-    conversions = space_key(space, Kind.CONVERSION)
+    conversions, standbys = space_key(space, Kind.CONVERSION), all_standbys(rows)
     return queries.chunks.SpaceFound(
         SpaceInfo(
             space=space,
@@ -193,8 +201,9 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             paused=is_paused(rows),
             level=state.level,
             collected_ms=state.collected_ms,
-            standbys=len(all_standbys(rows)),
+            standbys=len(standbys),
             fenced_by=state.fenced_by,
+            is_handing_over=any(one.is_handing_over for one in standbys),
         ),
         version,
     )
@@ -244,6 +253,9 @@ def _dry_run_command(rows: Reader, space: int, query: DryRunCommand, rows_max: i
         )
     return DryRunOutcome(result, overlay.written, tuple(overlay.read))
 
+
+_QUERIES_CHECKING_STANDBYS = frozenset({queries.chunks.GetSpace, queries.standbys.ListStandbys})
+"""The queries from which a leader learns for which standbys it must wait after a start."""
 
 _QUERIES_NEEDING_CURRENT_TIME = frozenset(
     {

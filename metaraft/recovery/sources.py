@@ -319,6 +319,7 @@ def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> It
 
     Commands that a fenced cluster has refused are omitted. `is_fenced` is the state before the first entry.
     """
+    given_up: dict[str, int] = {}
     for envelope in (
         each for one in entries if is_command_batch(one.data) for each in _decode_batch(one.data).envelopes
     ):
@@ -328,7 +329,9 @@ def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> It
             yield "an unknown command of a later Trilith release"
             continue
         if isinstance(command, standbys.FenceCluster):
-            is_fenced = True
+            is_fenced |= not 0 < command.handover <= given_up.get(command.name, 0)
+        elif isinstance(command, standbys.LiftFence):
+            is_fenced, given_up[command.name] = False, max(command.handover, given_up.get(command.name, 0))
         elif isinstance(command, standbys.RemoveStandby) and command.unfences:
             is_fenced = False
         elif not (is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0))):

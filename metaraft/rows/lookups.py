@@ -108,13 +108,13 @@ def access_changes(rows: Reader) -> AccessChanges:
     return AccessChanges(access_revision(rows), () if row is None else _decode_subjects(row))
 
 
-def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
+def access_changes_since(rows: Reader, known: int, state: State | None = None) -> tuple[int, Subjects]:
     """Return the access revision (the version of the access rules), and the subjects (users, buckets and so on) whose
     access rules have changed after the revision `known`.
 
-    No subjects are returned if `known` is 0.
+    No subjects are returned if `known` is 0. A caller that has read the cluster's `state` passes it.
     """
-    revision = access_revision(rows)
+    revision = (state or read_cluster_state(rows)).access_revision
     return revision, access_changes(rows).subjects_changed_after_revision(known) if 0 < known < revision else ()
 
 

@@ -113,8 +113,8 @@ class DirectReads:
         """Respond with this member's Raft state and, if it is the leader, with the results of the queries that finish
         quickly.
 
-        The caller resends unanswered queries as a READ, which also handles uncached pages and errors. Raises Refused if
-        the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
+        The caller resends unanswered queries as a READ, which also handles uncached pages, errors and a fence. Raises
+        Refused if the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
         self._callers.require_client(request)
         queries = request.decode_body(_decode_queries)
@@ -124,7 +124,7 @@ class DirectReads:
         with suppress(TrilithError, OSError, MayBlock):
             for query in queries if ready_loop.is_leader else ():
                 found = self._store.run_query_nowait(query)
-                if (bytes_left := bytes_left - len(found.encoded)) < 0:
+                if found.is_fenced or (bytes_left := bytes_left - len(found.encoded)) < 0:
                     break
                 answers.append((found.encoded, found.access_revision, found.access_changes))
                 if time.perf_counter() > stop:
@@ -159,7 +159,11 @@ class DirectReads:
             await ready_loop.applier.wait_until_index_applied(index)
         with suppress(TrilithError, OSError):
             if self._had_leader and ready_loop.applier.readable >= index:
-                return query and encode((await self._store.read(self._store.run_query_with_reader, query))[:3])
+                if not query:
+                    return b""
+                found = await self._store.read(self._store.run_query_with_reader, query)
+                if not found.is_fenced:  # only the response to a READ can report a fence
+                    return encode(found[:3])
         raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 
     def _encode_raft_state(self, ready_loop: ReadyLoop, applied: int) -> bytes:

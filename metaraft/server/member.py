@@ -64,6 +64,7 @@ from metaraft.raft.core import RaftCore
 from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_ENTRIES_MAX
 from metaraft.raft.messages import Message, SlowSync, decode_message, encode_message
+from metaraft.rows.standbys import all_standbys
 from metaraft.server import proposals
 from metaraft.server.compaction import Compaction
 from metaraft.server.direct_reads import DirectReads
@@ -79,6 +80,7 @@ from metaraft.server.ready_loop import STALLED_SYNC_S, ReadyLoop
 from metaraft.server.registry_copy import send_host_keys, sync_key_registry_to_host
 from metaraft.server.slowdown import DatabaseCopyThrottle
 from metaraft.server.standbys import StandbyServer
+from metaraft.server.start_wait import StartMarker, StartWait, skip_start_wait
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish_snapshot_install
@@ -163,8 +165,7 @@ class Member:
         self._slowdown = DatabaseCopyThrottle()
         self._cut_at = 0.0
         self._retention = LogRetention()
-        self._skewed = False
-        self._draining = False
+        self._skewed = self._draining = False
         self.upgrade_blocker = self.upgrade_failure = ""  # for the status; `metaraft.server.upgrade` sets them
         self._prefetching = 0
         self._admission: _CommandAdmissionChecks | None = None
@@ -200,6 +201,7 @@ class Member:
         self._preallocate_journal_and_database()
         self.copier = DatabaseCopier(self.store, config.limits, lambda: self._slowdown.factor)
         self._backups = BackupServer(self.copier, self._directory, node.name, config, self._callers)
+        self._start_wait = StartWait(StartMarker(config.base, node.name))
         self._histories = PeerHistories(
             node.slot,
             self.journal,
@@ -207,6 +209,7 @@ class Member:
             status=lambda: self.ready_loop.status,
             # The lambda is needed because `self.ready_loop` is only created later, by `run`.
             on_change=lambda slot, up: self.ready_loop.handle_connection_change(slot, up),  # noqa: PLW0108
+            start_wait=self._start_wait,
         )
         self._membership_sync = MembershipSync(
             config,
@@ -219,7 +222,12 @@ class Member:
         )
         self._snapshots = SnapshotServer(self.copier, self._directory, slot_of=self._callers.require_member_slot)
         self._standbys = StandbyServer(
-            self.store, self.journal, self._snapshots, self._callers, lambda: self.ready_loop.applier.commit
+            self.store,
+            self.journal,
+            self._snapshots,
+            self._callers,
+            lambda: self.ready_loop.applier.commit,
+            self._start_wait,
         )
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
@@ -282,6 +290,9 @@ class Member:
             flush_responses=responses.flush,
             write_mirror=self.mirror.synchronous.write_new_entries,
         )
+        self.ready_loop.reads.start_wait = self._start_wait
+        with translate_disk_errors():
+            self._start_wait.assume_standbys(await self.store.read(all_standbys))
         self._guard = MirrorGuard(self.mirror, self.ready_loop, self._reports)
         snapshots = self._snapshots
         service = wrap_service_with_tracing(
@@ -306,6 +317,7 @@ class Member:
                     Method.COMMIT: self._handle_commit,
                     Method.READ: self._handle_read,
                     Method.INDEX: self._handle_read_index,
+                    Method.SKIP_STANDBYS: partial(skip_start_wait, self._start_wait, self._callers),
                     Method.HISTORY: self._handle_log_history_request,
                     Method.NOTICE: partial(self._direct.send_raft_state, self.ready_loop),
                     Method.FIND: partial(self._direct.answer_queries_with_raft_state, self.ready_loop),
@@ -339,6 +351,7 @@ class Member:
                 listen = listen_address(config, node)
                 listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._run_maintenance)
+                nursery.start_soon(self._start_wait.keep_marker_updated)
                 nursery.start_soon(sync_key_registry_to_host, self.store, self._me)
                 nursery.start_soon(
                     scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._record_scrub_time
@@ -438,6 +451,8 @@ class Member:
         leader_status, status = decode_leader_update(body), self.ready_loop.status
         if leader_status.term == status.term and slot == status.leader:
             self._retention.adopt_leader_retention(leader_status, trio.current_time())
+            if leader_status.is_wait_over:
+                self._start_wait.end()
             self._leader_commit, self._slowdown.factor = leader_status.commit, leader_status.slowdown
             self.ready_loop.clock.adopt_leader_time(leader_status.state_time_ms, trio.current_time())
             self._divergence.set_checksum_mismatch(leader_status.dispute, slot)
@@ -518,6 +533,7 @@ class Member:
             () if dispute else self._reports.snapshot_sources(lags),
             self._slowdown.factor,
             status.commit,
+            self._start_wait.is_over,
         )
 
     def _build_health_report(self) -> MemberReport:
@@ -721,6 +737,7 @@ class Member:
             level_max=admission.level_max,
             refusal=self._reports.growth_refusal,
             allows_small=self._reports.allows_small_writes,
+            client_refusal=self._start_wait.refusal(),
         )
 
     def _handle_read(self, request: Request, reply: Reply) -> None:

@@ -31,6 +31,7 @@ from metaraft.protocol.messages import History, Method, decode_history, encode
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.history import Landmark, fingerprint_log_entry, histories_conflict
 from metaraft.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, VoteResponse
+from metaraft.server.start_wait import StartWait
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
 
@@ -55,7 +56,8 @@ class ForkDetected(Exception):
 class PeerHistories:
     """Tracks which of the other members share this member's log history, and may therefore get Raft messages.
 
-    `on_change` is called with a slot and with whether that member may get messages from now on.
+    `on_change` is called with a slot and with whether that member may get messages from now on. The histories also
+    carry the state of `start_wait`, so that a member knows it before it can be elected.
     """
 
     def __init__(
@@ -65,7 +67,9 @@ class PeerHistories:
         store: Store,
         status: Callable[[], CoreStatus],
         on_change: Callable[[int, bool], None],
+        start_wait: StartWait,
     ) -> None:
+        self._start_wait = start_wait
         self._slot = slot
         self._journal = journal
         self._store = store
@@ -169,16 +173,16 @@ class PeerHistories:
         if theirs.is_outvoted or self._conflicts_with_history(theirs):
             self._record_comparison(slot, is_same=False)
             return encode(self._own_log_history())
-        return encode(
-            replace(self._own_log_history(), forks=tuple(one for one in self.slots_with_forked_history if one != slot))
-        )
+        self._compare_start_states(slot, theirs)
+        forks = tuple(one for one in self.slots_with_forked_history if one != slot)
+        return encode(replace(self._history_for_peer(slot), forks=forks))
 
     # ---- comparing
 
     async def _compare_with_peer(self, slot: int, channel: Channel) -> None:
         try:
             body = await channel.call(
-                Method.HISTORY, encode(self._own_log_history()), deadline=trio.current_time() + COMPARE_TIMEOUT_S
+                Method.HISTORY, encode(self._history_for_peer(slot)), deadline=trio.current_time() + COMPARE_TIMEOUT_S
             )
             theirs = decode_history(body)
         except (TrilithError, *UNDECODABLE) as error:
@@ -190,6 +194,8 @@ class PeerHistories:
         self._record_comparison(
             slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with_history(theirs))
         )
+        if is_same:
+            self._compare_start_states(slot, theirs)
         self._set_peer_history_match(slot, is_same=is_same, history=theirs)
         # The peer's log starts after this member's log ends, so the two cannot be compared, and the peer may still be
         # from a fork (a diverged copy) of the cluster.
@@ -220,6 +226,18 @@ class PeerHistories:
             self._admitted[slot] = history
         if has_changed:
             self._on_change(slot, is_same)
+
+    def _compare_start_states(self, slot: int, theirs: History) -> None:
+        if slot in self._status().membership.quorum_slots:
+            self._start_wait.compare_with_peer(theirs.start, has_majority_without_peer=self._has_majority_without(slot))
+
+    def _has_majority_without(self, slot: int) -> bool:
+        membership = self._status().membership
+        return len(({self._slot, *self._admitted} - {slot}) & membership.quorum_slots) >= membership.majority
+
+    def _history_for_peer(self, slot: int) -> History:
+        start = self._start_wait.state_for_peer(has_majority_without_peer=self._has_majority_without(slot))
+        return replace(self._own_log_history(), start=start)
 
     def _own_log_history(self) -> History:
         journal, commit = self._journal, self._status().commit

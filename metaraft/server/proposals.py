@@ -35,6 +35,7 @@ from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.protocol.model import Inline
+from metaraft.state.standbys import is_allowed_while_fenced
 from metaraft.storage.applier import ExecutedEntry
 
 LOW_SPACE_COMMANDS_MAX = 256 * KIB // mmap.PAGESIZE
@@ -124,18 +125,23 @@ class ProposalQueue:
         level_max: int | None,
         refusal: Unavailable | None,
         allows_small: bool = False,
+        client_refusal: Unavailable | None = None,
     ) -> bool:
         """Queue a command and return True, or refuse it immediately through `reply` and return False.
 
         `level` is the cluster's feature level. `level_max` is the highest level that all members support, or None if
         this client may not raise the level. `refusal`, if not None, is the error for commands that add metadata.
-        With `allows_small`, it does not apply to small writes.
+        With `allows_small`, it does not apply to small writes. `client_refusal` is the error for the commands that a
+        fence would refuse.
         """
         envelope = self._validate_command(body, state_time_ms, level, level_max)
         if not isinstance(envelope, Envelope):
             reply.error(envelope)
             return False
         command = envelope.command
+        if client_refusal is not None and not is_allowed_while_fenced(command):
+            reply.error(client_refusal)
+            return False
         if refusal is not None and command.grows and not (allows_small and _is_small_write(command)):
             reply.error(refusal)
             return False

@@ -19,6 +19,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import trio
 
 from cluster.config import Address, Config, MemberConfig
@@ -37,7 +38,7 @@ from metaraft.protocol.addresses import config_with_membership, dial_address, li
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberStatus, Method, decode_status, encode
-from metaraft.protocol.standbys import StandbyContacts
+from metaraft.protocol.standbys import RelayedCall, StandbyContacts
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.rows.lmdb import DATA_FILE, open_file_read_only, translate_lmdb_errors
 from metaraft.server.drive_space import DriveSpace
@@ -45,6 +46,7 @@ from metaraft.server.proposals import not_leader_error
 from metaraft.server.reads import ReadQueue, check_query_size
 from metaraft.server.ready_loop import WakeEvent
 from metaraft.server.registry_copy import send_host_keys
+from metaraft.server.start_wait import StartMarker, StartWait, skip_start_wait
 from metaraft.server.state_clock import StateClock
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.applier import SLICE_BYTES_MAX, translate_disk_errors
@@ -108,6 +110,7 @@ class ReadOnlyMember:
         self.refusal = unwritable_drive_error(folder, cause)
         self._callers = PeerAuthorizer(config)
         self._reads = ReadQueue(config.limits)
+        self._reads.start_wait = self._start_wait = StartWait(StartMarker(config.base, node.name))
         self._wake = WakeEvent()
         self._channels = MemberChannels(config, me, lambda _slot, _up: self._wake.wake())
         self._clock = StateClock()
@@ -165,7 +168,9 @@ class ReadOnlyMember:
                 Method.INDEX: partial(self._handle_read, None),
                 Method.READ_AT: lambda _request, reply: reply.ok(b""),
                 **dict.fromkeys((Method.COMMIT, Method.CHANGE, Method.MOVE_LEADER), self._refuse_command),
-                **dict.fromkeys((Method.SCRUB_MIRROR, Method.STANDBY), lambda _, reply: reply.error(self.refusal)),
+                Method.SCRUB_MIRROR: lambda _request, reply: reply.error(self.refusal),
+                Method.STANDBY: self._refuse_standby,
+                Method.SKIP_STANDBYS: partial(skip_start_wait, self._start_wait, self._callers),
                 Method.STANDBY_CONTACTS: lambda _request, reply: reply.ok(
                     encode(StandbyContacts(trio.current_time() - started, {}))
                 ),
@@ -178,6 +183,7 @@ class ReadOnlyMember:
                 self._channels.connect(member.slot, member.name, dial_address(config, member, self.membership))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._channels.run)
+            nursery.start_soon(self._start_wait.keep_marker_updated)
             await self._check_peers_and_answer_reads()
             listen = listen_address(config, self._node)
             task_status.started(await nursery.start(serve_node, service, listen, self._me, config))
@@ -245,6 +251,13 @@ class ReadOnlyMember:
     def _refuse_command(self, request: Request, reply: Reply) -> None:
         self._callers.require_client(request)
         reply.error(self.refusal if self._is_acting_leader else not_leader_error(self._leader))
+
+    def _refuse_standby(self, request: Request, reply: Reply) -> None:
+        """Refuse a standby's call, which still shows that the standby has not replaced this cluster."""
+        self._callers.require_client(request)
+        call = request.decode_body(msgspec.msgpack.Decoder(RelayedCall).decode)
+        self._start_wait.record_call(call.credential)
+        reply.error(self.refusal)
 
     def _handle_membership_request(self, _request: Request, reply: Reply) -> None:
         applied, in_force = self._committed_membership, self.membership

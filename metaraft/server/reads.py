@@ -25,6 +25,7 @@ from metaraft.protocol.messages import QUERY_BYTES_MAX, IndexResponse, ReadRespo
 from metaraft.query.dispatch import QueryAnswer
 from metaraft.rows.cold_pages import MayBlock
 from metaraft.server.proposals import Reply, not_leader_error, overloaded_error
+from metaraft.server.start_wait import StartWait
 
 SERVE_TIME_SLICE_S = 0.004
 """How long answering reads may block the event loop at a time. This is far below the heartbeat interval."""
@@ -67,6 +68,7 @@ class ReadQueue:
         """The confirmed reads whose queries need uncached pages, and so must run in a thread. The caller removes them
         from this list, and calls `finish_read` for each."""
         self._pending = 0
+        self.start_wait = StartWait()
 
     @property
     def has_waiting_reads(self) -> bool:
@@ -166,8 +168,14 @@ class ReadQueue:
                 record_drive_use()
                 record_activity()
             self._pending -= 1
-            answer = msgspec.Raw(found.encoded)
-            read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
+            encoded, wait = found.encoded, self.start_wait
+            if found.standbys is not None:
+                wait.check_standbys(found.standbys)
+                encoded = wait.add_to_query_result(encoded) if wait.awaited else encoded
+            answer, is_primary = msgspec.Raw(encoded), not (found.is_fenced or wait.awaited)
+            read.reply.ok(
+                encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes, is_primary))
+            )
 
     def _defer_watch_until_change(self, read: PendingRead, applied: int) -> None:
         self._held_index = min(self._held_index, applied) if self._held else applied

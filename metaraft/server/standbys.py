@@ -28,6 +28,7 @@ from metaraft.protocol.standbys import (
 from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
 from metaraft.rows.standbys import all_standbys, standby_holds
+from metaraft.server.start_wait import StartWait
 from metaraft.snapshot.serve import SnapshotServer
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
@@ -43,7 +44,9 @@ class StandbyServer:
         snapshots: SnapshotServer,
         callers: PeerAuthorizer,
         commit: Callable[[], int],
+        start_wait: StartWait,
     ) -> None:
+        self._start_wait = start_wait
         self._store = store
         self._journal = journal
         self._callers = callers
@@ -94,6 +97,7 @@ class StandbyServer:
             return await handler(request, slot=-1 - standbys.index(standby))  # no member has a negative slot
         wanted = request.decode_body(msgspec.msgpack.Decoder(LogRequest).decode)
         self._reports[standby.digest] = trio.current_time(), wanted
+        self._start_wait.record_call(call.credential)
         with translate_disk_errors():
             return encode(await self._read_log(wanted.after.entry, min(wanted.bytes_max, MIB)))
 

@@ -252,6 +252,7 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.standbys.RemoveStandby: standbys.remove_standby,
     commands.standbys.ReportStandby: standbys.record_standby_report,
     commands.standbys.FenceCluster: standbys.fence_cluster,
+    commands.standbys.LiftFence: standbys.lift_fence,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
     commands.edges.ReportEdge: edges.record_edge_report,

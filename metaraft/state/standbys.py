@@ -3,6 +3,8 @@
 * A token works once: enrolling replaces its hash.
 * A **fenced** cluster refuses every command that changes what clients see. So a standby that has applied the fence
   has every acknowledged write. The cluster still repairs its disks, and can be backed up.
+* A standby numbers its attempts at a promotion, the **handovers**. So a late `LiftFence` cannot lift the fence of a
+  later handover, and a late `FenceCluster` cannot renew a handover that was given up.
 * A report changes no revision, so that it causes no other report.
 """
 
@@ -76,8 +78,31 @@ def record_standby_report(counters: Counters, space: int, command: standbys.Repo
 def fence_cluster(counters: Counters, space: int, command: standbys.FenceCluster) -> Result:
     if counters.state.fenced_by not in ("", command.name):
         return _replaced_error(counters.state.fenced_by)
+    found, number = _find_standby(counters, command.name), command.handover
+    if isinstance(found, Failed):
+        if number:  # a standby's own cluster has a final fence without such a row
+            return found
+    elif not number:
+        if found.is_handing_over:
+            _put_standby(counters, space, replace(found, is_handing_over=False))
+    elif not _has_final_fence(counters, found):
+        if number < found.handover or (number == found.handover and not found.is_handing_over):
+            return refused("HandoverEnded", "the standby has given up this attempt at a promotion")
+        _put_standby(counters, space, replace(found, handover=number, is_handing_over=True))
     counters.state.fenced_by = command.name
     return Done(counters.revision(space))
+
+
+def lift_fence(counters: Counters, space: int, command: standbys.LiftFence) -> Result:
+    if isinstance(found := _find_standby(counters, command.name), Failed):
+        return found
+    if _has_final_fence(counters, found):
+        return _replaced_error(found.name)
+    if command.handover < found.handover:
+        return Done(counters.revision(space))
+    if found.is_handing_over:
+        counters.state.fenced_by = ""
+    return _put_standby(counters, space, replace(found, handover=command.handover, is_handing_over=False))
 
 
 def outdated_standby_error(counters: Counters, level: int) -> Failed | None:
@@ -86,6 +111,10 @@ def outdated_standby_error(counters: Counters, level: int) -> Failed | None:
         if one.report is not None and one.report.level < level:
             return refused("StandbyTooOld", f"the standby {one.name} lacks level {level}; upgrade or remove it first")
     return None
+
+
+def _has_final_fence(counters: Counters, standby: Standby) -> bool:
+    return counters.state.fenced_by == standby.name and not standby.is_handing_over
 
 
 def _find_standby(counters: Counters, name: str) -> Standby | Failed:

@@ -15,13 +15,14 @@ from api.client.s3 import S3Client
 from api.operator.standby import replica
 from api.operator.standby.content import StandbyContent
 from api.operator.standby.primary import StandbyCalls
+from api.operator.standby.promotion import RunningStandby
 from api.operator.standby.protocol import CREDENTIAL, Fence, Hello, parse_standby_token
 from chaos.sim.machine.programs import boot
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.messages import encode
 from metaraft.server import unwritable
 from metaraft.server.member import Member
-from tests.driver import Http
+from tests.driver import Http, hang
 from tests.driver.commands import wait
 from tests.driver.standbys import (
     add_standby,
@@ -104,9 +105,9 @@ def test_a_replaced_primary_serves_nothing_after_its_start_and_names_the_writes_
     first.run("user", "add", "late")
     first.running.stop()
     second.set_link(is_up=True)
-    assert "--force" in second.run("standby", "promote", "--yes", code=5)
+    assert "cannot be reached" in second.run("standby", "promote", "--yes", code=5)
     assert "has all changes up to 20" in second.run("standby", "promote", "--force", "--yes")
-    assert any("not fenced yet" in one for one in second.status()["notes"])
+    assert any("is not fenced" in one for one in second.status()["reasons"])
     repeated = second.run("standby", "promote", "--json")
     assert json.loads(repeated.stdout) == {"is_done": True, "is_fence_pending": True}
 
@@ -456,14 +457,17 @@ def test_no_standby_is_ok_while_its_primary_is_fenced(site):
     add_standby(site, first, third := site.new_server(), name="third")
     bodies = store_objects(site)
     wait_until_caught_up(third), wait_until_caught_up(second)
+    drain, RunningStandby._drain = RunningStandby._drain, hang
     promoting = second.begin("standby", "promote", "--yes")
     wait(lambda: first.http.s3("GET", "/files/k100").status == 503, pause_s=0.1)
     promoting.process.kill()
-    second.signal("api-1")
     assert "`trilith standby promote` finishes" in wait_for_state(second, "failing")["problem"]
     assert "second has replaced its primary" in wait_for_state(third, "failing")["problem"]
     assert "second has replaced" in third.run("standby", "promote", "--yes", code=None)
     assert "second has replaced" in third.run("standby", "promote", "--force", "--plan")
+    RunningStandby._drain = drain
+    second.signal("api-1")
+    wait_for_state(third), wait_until_caught_up(second)
     assert "has all its changes" in second.run("standby", "promote", "--yes")
 
     third.running.stop()
@@ -484,7 +488,7 @@ def test_a_standby_that_gets_the_address_of_the_primary_does_not_take_itself_for
     time.sleep(10)
 
     def is_calling():
-        return any("not fenced yet" in one for one in second.status()["notes"])
+        return any("is not fenced" in one for one in second.status()["reasons"])
 
     assert is_calling()
     second.run("standby", "add", "second")
@@ -549,6 +553,7 @@ def test_a_promoted_server_keeps_its_command_line_after_a_recovery(site):
     bodies = store_objects(site)
     wait_until_caught_up(second)
     promote_without_primary(first, second)
+    second.run("standby", "remove", "second")
     second.wait_ok()
     second.running.stop()
     shutil.rmtree(second.folder / "meta-1")

@@ -20,6 +20,7 @@ from cluster.ports import routable_host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.standbys import WAITING_REASON
 
 METADATA_SHARE = 0.9
 """The fraction of `metadata_deadline_s` that a request's metadata calls may use.
@@ -103,10 +104,22 @@ class SpaceView:
                 info = replace(info, paused=True)
             self._info, self._disks_version, self._read_at = info, found.disks_version, began
             if not self.is_standby:
-                self.why_not_primary = info.fenced_by and "a standby has replaced this site, which serves no clients"
+                replaced = info.fenced_by and "a standby has replaced this site, which serves no clients"
+                self.why_not_primary = replaced or WAITING_REASON * bool(info.awaited_standbys)
             return info
         finally:
             self._lock.release()
+
+    @property
+    def was_read(self) -> bool:
+        return self._info is not None
+
+    @property
+    def awaits_standbys(self) -> bool:
+        """Whether this site serves no clients until the calls of a standby have decided which site is the primary."""
+        if self._info is None or self.is_standby:
+            return False
+        return self._info.is_handing_over if self._info.fenced_by else bool(self._info.awaited_standbys)
 
     @property
     def level(self) -> int:

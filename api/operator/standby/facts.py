@@ -5,14 +5,14 @@ import time
 from msgspec.structs import replace
 
 from api.operator.schema import StandbyFacts
-from api.operator.standby.gate import START_WAIT_S, read_standby_contacts
+from api.operator.standby.gate import read_standby_contacts
 from api.runtime.http.timestamps import iso_time_in_seconds
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.standbys import ListStandbys
 from metaraft.protocol.standbys import StandbyContacts, StandbyReport
 
-SILENT_S = START_WAIT_S
+SILENT_S = 30.0
 
 BEHIND_S = 60.0
 """The lag from which a standby counts as behind."""

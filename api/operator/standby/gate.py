@@ -1,58 +1,72 @@
 """Keeps clients away from a site that is not the primary.
 
-The log refuses the writes of a fenced cluster. This gate also refuses its reads, as soon as the process has read the
-fence. A process serves nothing before its first read of the metadata.
+The state machine refuses the writes of a fenced cluster, and the leader those of a cluster that waits for its standbys.
+The gate marks a client's task, so that its queries fail for the same reasons. So no response depends on how recently
+this process has polled the metadata. The cached state only lets the gate refuse a request before it has done any work.
 """
+
+from collections.abc import Awaitable, Callable
 
 import msgspec
 import trio
 
 from api.core.data.space import SpaceView
-from api.runtime.http.messages import Request
+from api.runtime.http.messages import Request, Response
 from cluster.errors import Unavailable
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import Method
-from metaraft.protocol.queries.standbys import ListStandbys
+from metaraft.protocol.retry import is_serving_client
 from metaraft.protocol.standbys import StandbyContacts
 
-START_WAIT_S = 30.0
-"""How long a starting cluster waits for its standbys, one of which may have been promoted while it was down."""
+HOLD_S = 10.0
+"""How long a process holds its first requests back instead of refusing them. A standby that runs has called by
+then, so clients get no errors from an ordinary restart."""
 
 _POLL_S = 0.25
 
+type _Handler = Callable[[Request], Awaitable[Response]]
+
 
 class PrimaryGate:
-    """Decides whether this process may serve clients. It may if `has_started` is set, and `space` is not fenced."""
+    """Decides whether this process may serve clients."""
 
-    def __init__(self, meta: MetaCalls[MetaClient], space: SpaceView) -> None:
-        self._meta = meta
+    def __init__(self, space: SpaceView) -> None:
         self._space = space
-        self.has_started = False
+        self._holds_until: float | None = None
 
-    async def wait_for_standbys(self) -> None:
-        """Wait until each standby has called since the leader's election, or for `START_WAIT_S` after that election.
-
-        Raises the errors of the metadata client.
-        """
-        while not self.has_started and not self._space.is_standby:
-            info = await self._space.read()
-            if info.standbys and not info.fenced_by:
-                contacts, found = await read_standby_contacts(self._meta), await self._meta.read(ListStandbys())
-                silent = [one for one in found.standbys if one.report and one.name not in contacts.reports]
-                if silent and contacts.leading_s < START_WAIT_S:
-                    await trio.sleep(_POLL_S)
-                    continue
-                await self._space.read(since=trio.current_time())
-            self.has_started = True
+    def admit_nowait(self) -> bool:
+        """Return whether this site was the primary at the last poll, and if so mark the task as serving a client."""
+        is_open = self._space.was_read and not self._space.why_not_primary
+        is_serving_client.set(is_open)
+        return is_open
 
     async def admit(self, request: Request) -> None:
-        """Wait for the start. Raises Unavailable (NotPrimary) if another site serves the clients."""
-        began = trio.current_time()
-        await self.wait_for_standbys()
+        """Read the state of this site. Raises Unavailable (NotPrimary) if it must not serve, or the read's error."""
+        space, began = self._space, trio.current_time()
+        self._holds_until = self._holds_until or began + HOLD_S
+        while not space.is_standby:
+            info = await space.read(since=trio.current_time() - _POLL_S if space.awaits_standbys else began)
+            if info.fenced_by or not info.awaited_standbys or trio.current_time() >= self._holds_until:
+                break
+            await trio.sleep(_POLL_S)
         request.deadline += trio.current_time() - began
-        if reason := self._space.why_not_primary:
+        if reason := space.why_not_primary:
             raise Unavailable("NotPrimary", reason)
+
+    def guard(self, handler: _Handler) -> _Handler:
+        """Wrap a handler through which the console reaches the clients' data. A standby has none to protect."""
+
+        async def handle(request: Request) -> Response:
+            token = is_serving_client.set(False)
+            try:
+                while not (self._space.is_standby or self.admit_nowait()):
+                    await self.admit(request)
+                return await handler(request)
+            finally:
+                is_serving_client.reset(token)
+
+        return handle
 
 
 async def read_standby_contacts(meta: MetaCalls[MetaClient]) -> StandbyContacts:

@@ -15,6 +15,7 @@ from api.operator.standby.protocol import (
     MESSAGE_BYTES_MAX,
     PATH,
     Call,
+    other_standby_error,
     own_address_error,
     parse_standby_token,
 )
@@ -135,6 +136,8 @@ class _PrimaryHost:
                     raise invalid_standby_token_error() from error
                 case LinkRefusal.OWN_CLUSTER:
                     raise own_address_error() from error
+                case LinkRefusal.IS_STANDBY:
+                    raise other_standby_error() from error
                 case LinkRefusal.NO_METADATA:
                     raise Unavailable("NoQuorum", f"{self.url} cannot read the primary's metadata") from error
                 case None if is_response_not_tls(error):

@@ -26,11 +26,14 @@ from api.operator.standby.protocol import (
     Fence,
     FetchChunks,
     FetchedChunk,
+    GiveUp,
+    HandoverBegun,
     Hello,
     Poll,
     Polled,
     PrimaryIdentity,
     Setup,
+    other_standby_error,
     own_address_error,
 )
 from api.protocols.origin.link_tls import is_plain_call
@@ -47,11 +50,19 @@ from cluster.local.settings import SHARED_SETTINGS
 from cluster.local.setup import Secrets, decode_host_config_backup, encode_host_config_backup, host_config_files_version
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands.standbys import EnrollStandby, FenceCluster, ReportStandby
+from metaraft.protocol.commands.standbys import EnrollStandby, FenceCluster, LiftFence, ReportStandby
 from metaraft.protocol.messages import Method, encode
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.queries.standbys import ListStandbys, StandbysFound
-from metaraft.protocol.standbys import LogPage, RelayedCall, Standby, StandbyReport, authenticate_standby
+from metaraft.protocol.retry import is_serving_client
+from metaraft.protocol.standbys import (
+    HANDOVER_LEVEL,
+    LogPage,
+    RelayedCall,
+    Standby,
+    StandbyReport,
+    authenticate_standby,
+)
 
 REPORT_INTERVAL_S = 10.0
 """The minimum interval between two stored reports of a standby that makes progress."""
@@ -74,13 +85,16 @@ class StandbyCalls:
     async def handle(self, request: Request) -> Response:
         request.notes.operation = "StandbyCall"
         try:
-            return Response(200, body=encode(await self._dispatch(request)))
+            with is_serving_client.set(False):  # a proxy may have sent a client's request on the same connection
+                return Response(200, body=encode(await self._dispatch(request)))
         except TrilithError as error:
             return Response(status_of(error), body=encode(error.to_wire()), error_code=error.code)
 
     async def _dispatch(self, request: Request) -> object:
         if request.headers.get(CALLER) == self._config.cluster_id:  # the primary's name has moved to its standby
             raise own_address_error()
+        if self._admin.nodes.space.is_standby:
+            raise other_standby_error()
         credential, found = request.headers.get(CREDENTIAL, ""), await self._meta.read(ListStandbys())
         is_token = any(one.name == credential.partition(":")[0] and not one.recipient for one in found.standbys)
         standby = authenticate_standby(found.standbys, credential, is_token=is_token)
@@ -100,11 +114,19 @@ class StandbyCalls:
                 return await self._relay(credential, method, body)
             case FetchChunks(chunks):
                 return await self._fetch_chunks(chunks)
-            case Fence():
+            case Fence(handover):
                 request.notes.operation = "FenceCluster"
-                await self._meta.commit(FenceCluster(standby.name))
-                await self._admin.read_space()  # closes this process's gate at once
-                return await self._meta.client.read_index(deadline=self._meta.deadline())
+                return await self._fence(standby, handover)
+            case GiveUp(handover):
+                request.notes.operation = "LiftFence"
+                return await self._meta.commit(LiftFence(standby.name, handover))
+
+    async def _fence(self, standby: Standby, handover: int) -> HandoverBegun | int:
+        if (await self._admin.read_space()).level < HANDOVER_LEVEL:
+            handover = 0
+        await self._meta.commit(FenceCluster(standby.name, handover))
+        index = await self._meta.client.read_index(deadline=self._meta.deadline())
+        return HandoverBegun(index) if (await self._admin.read_space()).is_handing_over else index
 
     async def _relay(self, credential: str, method: Method, body: bytes) -> bytes:
         return await call_leader(self._meta, Method.STANDBY, encode(RelayedCall(credential, method, body)))
@@ -118,10 +140,13 @@ class StandbyCalls:
         # The keys are read after the entries, so that they include each key that those entries need.
         version, items = await trio.to_thread.run_sync(self._read_setup)
         setup = None if version == call.setup else Setup(version, seal_shared_files(items, 0, {}, [standby.recipient]))
-        return Polled(page, now_ms, head, found.revision, standby.bytes_per_s, setup)
+        bytes_per_s = 0 if standby.is_handing_over else standby.bytes_per_s  # the clients wait for the standby
+        return Polled(page, now_ms, head, found.revision, bytes_per_s, setup)
 
     def _is_report_due(self, standby: Standby, report: StandbyReport, last_entry_ms: int) -> bool:
         if (old := standby.report) is None or (old.level, old.is_copying) != (report.level, report.is_copying):
+            return True
+        if standby.can_be_promoted != (report.complete_ms > 0):  # decides whether a start waits for the standby
             return True
         if old.revision == report.revision:
             return last_entry_ms >= standby.reported_ms + _RENEWAL_MS

@@ -1,7 +1,16 @@
-"""The part of a promotion that the running standby does, and the fencing of the old primary afterwards."""
+"""The part of a promotion that the running standby does.
 
+* The standby stores the number of a **handover**, fences the primary with it, and applies the last changes. It then
+  stores the stage `promoting`, which decides the promotion.
+* A handover continues without the command that began it. It is given up after a failure or a restart, unless that stage
+  was stored. Only then does the standby lift the fence. So the two sites never both serve, and one of them does as soon
+  as they have contact.
+"""
+
+import math
 import signal
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import trio
@@ -12,20 +21,22 @@ from api.core.data.space import disks_in_use
 from api.operator.process import ApiProcessState
 from api.operator.schema import Promotion, StandbyFacts
 from api.operator.standby.facts import describe_standby
+from api.operator.standby.fencing import RETRY_S, fence_old_primary
 from api.operator.standby.follower import Follower
 from api.operator.standby.link import PrimaryLink
-from api.operator.standby.protocol import Fence
+from api.operator.standby.protocol import Fence, FenceResponse, GiveUp, HandoverBegun
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.idle import TICK_S, is_avoiding_drive_access
-from cluster.local.standby import StandbyRecord, StandbyStage, read_standby_record, write_standby_record
-from cluster.local.supervisor import PID_FILE, RUN_NAME, wait_until_host_files_saved
+from cluster.idle import TICK_S
+from cluster.local.standby import RESTARTING_PID_FILE, read_standby_record, store_standby_record
+from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.log import get_logger
-from cluster.process import find_process_by_pid_file
+from cluster.process import find_process_by_pid_file, read_pid, write_pid
 from cluster.tasks import in_thread
 from cluster.text import plural
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Done
 from metaraft.recovery.sources import describe_changes
 
 CATCH_UP_S_MAX = 10.0
@@ -33,9 +44,11 @@ CATCH_UP_S_MAX = 10.0
 site serves clients from the fence until the end."""
 
 STEP_S = 5.0
-"""How long one request for a promotion waits for the primary, and then for the last entries."""
+"""How long a request waits for a handover, a handover for a problem to pass, and a forced one for each of its steps."""
 
-FENCE_RETRY_S = 2.0
+_FINAL_REFUSALS = ("InvalidStandbyToken", "StandbyPromoted", "NoSuchStandby", "LevelTooLow", "InvalidArgument")
+"""The primary's responses after which it has no fence that this standby can lift."""
+
 _NAMES_MAX = 10
 _UPLOADS = ("PutObject", "PutPart", "CreateUpload", "CompleteUpload")
 
@@ -49,24 +62,27 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
     async with PrimaryLink(record.token, record.secret, config.cluster_id) as link:
         if record.stage == "following":
             follower = await in_thread(Follower, config, meta, nodes, record, link)
-            process.standby = RunningStandby(config, follower)
-            await follower.run()
+            process.standby = standby = RunningStandby(config, follower)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(follower.run)
+                await standby.run()
         elif record.stage == "promoting":
-            _restart_server(config)
-        while record.stage == "promoted":
-            process.unfenced = link.token.name, link.token.origins[0]
-            with suppress(TrilithError, OSError):
-                # Without the credential, the site was set up again, or its operator has chosen to let it serve.
-                with suppress_refused("InvalidStandbyToken", "StandbyPromoted"):
-                    await link.call(Fence(), int)
-                    _log.info("old_primary_fenced")
-                await in_thread(record_stage, config, record, "done")
-                break
-            await trio.sleep(FENCE_RETRY_S)
-            # A change of the file wakes this process.
-            if not is_avoiding_drive_access() and (record := read_standby_record(config.base)) is None:
-                break
-        process.unfenced = None
+            await in_thread(_restart_server, config)
+        else:
+            await fence_old_primary(config, record, link, process)
+
+
+@dataclass
+class _Handover:
+    """An attempt at a promotion. `index` covers the primary's fence, once the primary has confirmed it."""
+
+    is_forced: bool = False
+    index: int | None = None
+    is_fence_final: bool = False
+    is_drained: bool = False
+    error: TrilithError | None = None
+    draining: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event = field(default_factory=trio.Event)
 
 
 class RunningStandby:
@@ -75,8 +91,28 @@ class RunningStandby:
     def __init__(self, config: Config, follower: Follower) -> None:
         self._config = config
         self._follower = follower
-        self._finishing = trio.Lock()  # the request of a killed command may still be running
-        self._fence: tuple[int, float] | None = None  # an index that covers the fence, and the time of the fence
+        self._record = follower.record
+        self._handover: _Handover | None = None
+        self._idle = trio.CancelScope()
+
+    async def run(self) -> None:
+        """Run the handovers that `promote` begins, until one of them restarts the server."""
+        while True:
+            with self._idle:
+                await self._lift_fence()
+                await trio.sleep_forever()
+            handover = self._handover
+            assert handover is not None
+            try:
+                await self._fence_and_drain(handover)
+            except (TrilithError, OSError) as error:
+                handover.error = _given_up_error(error, handover)
+                _log.warning("promotion_given_up", reason=str(error))
+                self._handover, self._idle = None, trio.CancelScope()
+                handover.ended.set()
+            else:
+                await self._finish(handover)
+                return
 
     def facts(self) -> StandbyFacts:
         follower, link = self._follower, self._follower.link
@@ -85,35 +121,27 @@ class RunningStandby:
         return replace(facts, primary=link.token.origins[0], received_bytes=link.received_bytes, is_plain=link.is_plain)
 
     async def promote(self, *, force: bool, plan: bool) -> Promotion:
-        """Do the next step of a promotion. The last step restarts the server, which then becomes the primary.
+        """Begin a promotion, or wait a little for it. At its end the server restarts, and becomes the primary.
 
-        Raises Refused (StandbyIncomplete) if data would be missing, and without `force` the errors of the link.
+        Raises Refused (StandbyIncomplete) if data would be missing, and Unavailable (StandbyBehind, PromotionFailed).
         """
-        follower = self._follower
-        await self._require_promotable(force=force)
+        if self._handover is None or plan:
+            await self._require_promotable(force=force)
         if plan:
             return self._describe(is_done=False)
-        is_drained = False
-        if force:
-            with suppress(TrilithError), trio.move_on_after(2 * STEP_S):
-                is_drained = await self._fence_and_drain(timeout_s=STEP_S)
-        elif self._fence is None and not await self._catch_up():
-            if problem := follower.problem():
+        if self._handover is None and not force and not await self._catch_up():
+            if problem := self._follower.problem():
                 raise Unavailable("StandbyBehind", f"the standby cannot catch up: {problem}")
             return self._describe(is_done=False)
-        elif not (is_drained := await self._fence_and_drain()):
-            return self._describe(is_done=False)
-        await self._require_promotable(force=force)
-        follower.progress.disks = tuple(disks_in_use(await follower.admin.read_space()))
-        await follower.save_progress()
-        with trio.CancelScope(shield=True):
-            await follower.stop()
-            try:
-                async with self._finishing:
-                    await in_thread(record_stage, self._config, follower.record, "promoting")
-            finally:  # after an error, the restart continues following
-                _restart_server(self._config)
-        return replace(self._describe(is_done=True), is_lossless=is_drained)
+        handover = self._handover = self._handover or _Handover()
+        self._idle.cancel()
+        if force and not handover.is_forced:
+            handover.is_forced, handover.draining.deadline = True, trio.current_time() + 2 * STEP_S
+        with trio.move_on_after(math.inf if force else STEP_S):
+            await handover.ended.wait()
+        if handover.error is not None:
+            raise handover.error
+        return replace(self._describe(is_done=handover.ended.is_set()), is_lossless=handover.is_drained)
 
     async def _require_promotable(self, *, force: bool) -> None:
         follower = self._follower
@@ -123,7 +151,7 @@ class RunningStandby:
             raise Refused("DrillUnderWay", "a drill is running; wait for it, or stop it")
         await in_thread(follower.files.open_setups, follower.progress.setups)
         if not force and (damage := self._describe_damage()):
-            raise Refused("StandbyIncomplete", f"the standby is incomplete: {damage}. --force promotes it anyway")
+            raise Refused("StandbyIncomplete", f"the standby is incomplete: {damage}; see `trilith status`")
 
     def _describe_damage(self) -> str:
         missing = len(self._follower.progress.missing)
@@ -139,21 +167,69 @@ class RunningStandby:
             return True
         return False
 
-    async def _fence_and_drain(self, timeout_s: float = 6 * STEP_S) -> bool:
-        """Fence the primary, and return whether the standby has applied all its writes within `STEP_S`."""
+    async def _fence_and_drain(self, handover: _Handover) -> None:
+        """Fence the primary, and apply all its writes. A forced handover continues without them."""
         follower = self._follower
-        with trio.move_on_after(timeout_s) as waiting:  # each step fences, which notices a primary that has gone
-            index = await follower.link.call(Fence(), int)
-        if waiting.cancelled_caught:
-            raise Unavailable("PrimaryUnreachable", "the primary does not respond")
-        self._fence = index, fenced_at = self._fence or (index, trio.current_time())
+        self._record = replace(self._record, handover=self._record.handover + 1, may_have_fenced=True)
+        await in_thread(store_standby_record, self._config.base, self._record)
+        try:
+            with handover.draining:
+                with trio.move_on_after(STEP_S if handover.is_forced else math.inf):
+                    await self._fence(handover)
+                if handover.index is not None:
+                    await self._drain(handover, handover.index)
+        except TrilithError:
+            if not handover.is_forced:
+                raise
+        await self._require_promotable(force=handover.is_forced)
+        follower.progress.disks = tuple(disks_in_use(await follower.admin.read_space()))
+        await follower.save_progress()
+
+    async def _fence(self, handover: _Handover) -> None:
+        response: HandoverBegun | int = await self._follower.link.call(Fence(self._record.handover), FenceResponse)
+        handover.is_fence_final = isinstance(response, int)
+        handover.index = response if isinstance(response, int) else response.index
+
+    async def _drain(self, handover: _Handover, index: int) -> None:
+        follower = self._follower
         follower.poll_soon()
-        with trio.move_on_after(STEP_S):
-            await trio.sleep_until(fenced_at + TICK_S + 1)  # idle API processes of the primary see the fence by then
-            while not follower.has_changes_up_to(index):  # noqa: ASYNC110
-                await trio.sleep(0.05)
-            return True
-        return False
+        if handover.is_fence_final:  # the API processes of version 0.5.0 learn of a fence only from their next poll
+            await trio.sleep(TICK_S + 1)
+        while not follower.has_changes_up_to(index):
+            with trio.move_on_after(STEP_S) as waiting:
+                while not follower.has_changes_up_to(index):  # noqa: ASYNC110
+                    await trio.sleep(0.02)
+            if waiting.cancelled_caught and (problem := follower.problem()):
+                raise Unavailable("StandbyBehind", f"the standby cannot apply the last changes: {problem}")
+        handover.is_drained = True
+
+    async def _finish(self, handover: _Handover) -> None:
+        """Store the stage `promoting`, and restart the server.
+
+        After an error, the drives may or may not have that stage. So only the next start can finish or give up.
+        """
+        with trio.CancelScope(shield=True):
+            await self._follower.stop()
+            record = replace(self._record, stage="promoting", may_have_fenced=handover.index is not None)
+            try:
+                await in_thread(store_standby_record, self._config.base, record)
+            except (TrilithError, OSError) as error:
+                handover.error = Unavailable("NotStored", f"the promotion cannot be stored: {error}")
+            handover.ended.set()
+            await in_thread(_restart_server, self._config)
+
+    async def _lift_fence(self) -> None:
+        """Call the primary until it knows that the last handover was given up."""
+        while self._record.may_have_fenced:
+            try:
+                with suppress_refused(*_FINAL_REFUSALS):
+                    await self._follower.link.call(GiveUp(self._record.handover), Done)
+            except TrilithError:
+                await trio.sleep(RETRY_S)
+            else:
+                self._record = replace(self._record, may_have_fenced=False)
+                with suppress(TrilithError, OSError):  # the next start then repeats the call
+                    await in_thread(store_standby_record, self._config.base, self._record)
 
     def _describe(self, *, is_done: bool) -> Promotion:
         follower, report = self._follower, self._follower.report()
@@ -166,16 +242,21 @@ class RunningStandby:
             unapplied_names=changes[:_NAMES_MAX],
             damage=self._describe_damage(),
             problem=follower.problem(),
-            has_fenced=self._fence is not None,
+            has_fenced=self._handover is not None and self._handover.index is not None,
         )
 
 
-def record_stage(config: Config, record: StandbyRecord, stage: StandbyStage) -> None:
-    """Store the stage on the drives of the running server. Blocks."""
-    write_standby_record(config.base, replace(record, stage=stage))
-    wait_until_host_files_saved(Path(config.base))
+def _given_up_error(cause: TrilithError | OSError, handover: _Handover) -> Unavailable:
+    outcome = "The promotion was given up, and the primary serves as soon as this standby reaches it"
+    if handover.is_fence_final:
+        outcome = "The primary stays fenced until the promotion is repeated"
+    return Unavailable("PromotionFailed", f"{cause.message if isinstance(cause, TrilithError) else cause}. {outcome}")
 
 
 def _restart_server(config: Config) -> None:
-    if supervisor := find_process_by_pid_file(Path(config.base, RUN_NAME, PID_FILE)):
+    """Make the supervisor execute its command line again. Blocks."""
+    pid_file = Path(config.base, RUN_NAME, PID_FILE)
+    if (pid := read_pid(pid_file)) and (supervisor := find_process_by_pid_file(pid_file)):
+        with suppress(OSError):
+            write_pid(Path(config.home, RESTARTING_PID_FILE), pid)
         supervisor.send_signal(signal.SIGUSR2)

@@ -3,7 +3,7 @@
 A call is a POST to `PATH`, with the credential in the header `CREDENTIAL`. Its body and its response are msgpack.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -63,10 +63,22 @@ class FetchChunks(msgspec.Struct, frozen=True, tag=True):
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):
-    """Make the primary stop serving. The response is a log index that covers all its acknowledged writes."""
+    """Make the primary stop serving. The response has a log index that covers all its acknowledged writes.
+
+    With the number of a `handover`, the response is a `HandoverBegun`. Without one, or below `HANDOVER_LEVEL`, the
+    fence is final, and the response is only the index.
+    """
+
+    handover: int = 0
 
 
-type Call = Hello | Enroll | Poll | CopyDatabase | FetchChunks | Fence
+class GiveUp(msgspec.Struct, frozen=True, tag=True):
+    """Promise never to finish the handovers up to this number, which lets the primary serve again."""
+
+    handover: int
+
+
+type Call = Hello | Enroll | Poll | CopyDatabase | FetchChunks | Fence | GiveUp
 
 
 class FetchedChunk(msgspec.Struct, frozen=True, array_like=True):
@@ -74,6 +86,13 @@ class FetchedChunk(msgspec.Struct, frozen=True, array_like=True):
 
     data: bytes = b""
     fault: Literal["", "deleted", "lost"] = ""
+
+
+class HandoverBegun(msgspec.Struct, frozen=True):
+    index: int
+
+
+FenceResponse: Any = HandoverBegun | int
 
 
 class PrimaryIdentity(msgspec.Struct, frozen=True):
@@ -105,6 +124,10 @@ class Polled(msgspec.Struct, frozen=True):
 
 def own_address_error() -> Unavailable:
     return Unavailable("PrimaryUnreachable", "the primary's address leads to the standby itself")
+
+
+def other_standby_error() -> Refused:
+    return Refused("NotPrimary", "the primary's address leads to another standby")
 
 
 def parse_standby_token(text: str) -> EdgeToken:

@@ -9,7 +9,8 @@ from api.core.operations.commits import commit
 from api.operator.process import ApiProcessState
 from api.operator.request import NO_STORE, request
 from api.operator.schema import NewStandby, Promotion, PromotionRequest, StandbyAdded, StandbyLimit, StandbyList
-from api.operator.standby.facts import read_standbys
+from api.operator.standby.facts import SILENT_S, read_standbys
+from api.operator.standby.gate import call_leader, read_standby_contacts
 from api.operator.standby.protocol import TOKEN_PREFIX
 from api.operator.users import begin_request, read_body
 from api.protocols.origin.token import EdgeToken
@@ -21,6 +22,7 @@ from cluster.tasks import in_thread
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.standbys import AddStandby, LimitStandby, RemoveStandby
+from metaraft.protocol.messages import Method
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.standbys import hash_standby_secret
 
@@ -73,13 +75,29 @@ def standbys_blueprint(
         primary."""
         call, record = begin_request("admin:RemoveStandby", "unfence"), read_standby_record(config.base)
         refuse_on_standby(config.base, _ADVICE)
-        is_own_name = process.unfenced is not None and process.unfenced[0] == name
+        is_own_name = process.pending_fence is not None and process.pending_fence.name == name
+        if unfences := request.parameters("unfence").get("unfence") == "true":
+            await _refuse_during_handover(MetaCalls(meta, until=call.deadline), name)
         with suppress_refused(*["NoSuchStandby"] * is_own_name):  # a standby of this cluster may have the same name
-            command = RemoveStandby(name, request.parameters("unfence").get("unfence") == "true")
+            command = RemoveStandby(name, unfences)
             await commit(meta, command, call, call.idempotency_key("RemoveStandby", "", "", name))
             return "", 204
         assert record is not None
         await in_thread(write_standby_record, config.base, replace(record, stage="done"))
+        process.pending_fence = None
+        return "", 204
+
+    @blueprint.delete("/standby-wait")
+    @described()
+    async def skip_standbys() -> ResponseReturnValue:
+        """Serve clients after a start without having heard from all standbys. The next start waits again."""
+        calls = MetaCalls(meta, until=begin_request("admin:SkipStandbys").deadline)
+        refuse_on_standby(config.base, "to let it serve clients, run `trilith standby promote`")
+        space = (await calls.read(GetSpace())).space
+        if space.fenced_by:
+            raise Refused("StandbyPromoted", f"the standby {space.fenced_by} has replaced this cluster")
+        if space.awaited_standbys:
+            await call_leader(calls, Method.SKIP_STANDBYS, b"")
         return "", 204
 
     @blueprint.post("/promotion")
@@ -95,3 +113,13 @@ def standbys_blueprint(
         raise Refused("NotAStandby", "this cluster is not a standby; it may have been promoted already")
 
     return blueprint
+
+
+async def _refuse_during_handover(meta: MetaCalls[MetaClient], name: str) -> None:
+    """Raise Refused (HandoverUnderWay) if the standby has fenced this site, and may be about to serve clients."""
+    space = (await meta.read(GetSpace())).space
+    if space.is_handing_over and space.fenced_by == name:
+        silent_s, _ = (await read_standby_contacts(meta)).reports.get(name, (SILENT_S, None))
+        if silent_s < SILENT_S:
+            outcome = "it finishes its promotion or gives it up by itself"
+            raise Refused("HandoverUnderWay", f"the standby {name} has called {silent_s:.0f} s ago; {outcome}")

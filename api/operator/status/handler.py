@@ -356,7 +356,7 @@ class StatusReader:
                 facts, reported.started_s, {name for one, last in polled if one.up for name in last.stopped}
             ),
             problems,
-            unfenced=self._process.unfenced,
+            pending_fence=self._process.pending_fence,
         )
 
 
@@ -382,7 +382,9 @@ async def _read_sections(
         async with trio.open_nursery() as nursery:
             for name in of_metadata:
                 nursery.start_soon(read, name)
-    silent: tuple[str, ...] = pause.SECTIONS_SILENT_WHILE_PAUSED if space.paused or space.fenced_by else ()
+    silent: tuple[str, ...] = (
+        pause.SECTIONS_SILENT_WHILE_PAUSED if space.paused or survey.nodes.space.why_not_primary else ()
+    )
     if survey.facts.role == "standby":
         silent += standbys.SECTIONS_SILENT_ON_STANDBY
         for name in standbys.SECTIONS_SILENT_ON_STANDBY:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.worker_reports import ClusterWorkerStates
 from api.core.kms.problems import KeyHealthChecker
+from api.operator.process import PendingFence
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
@@ -168,7 +169,7 @@ class StatusInputs:
     folder_problems: list[FolderFinding] = field(default_factory=list)  # as this host's supervisor reports them
     # Nodes whose state is already explained by a status entry about their host or folder.
     covered: set[str] = field(default_factory=set)
-    unfenced: tuple[str, str] | None = None
+    pending_fence: PendingFence | None = None
     has_unconverted_single_copies: bool = False  # whether objects may have one copy although no bucket has
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)

@@ -2,7 +2,7 @@
 
 from api.operator.schema import StandbyFacts
 from api.operator.standby.facts import read_standbys
-from api.operator.status.report import SectionReport, StatusInputs
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.protocols.origin.link_tls import PLAIN_ADVICE
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_bytes, plural
@@ -29,24 +29,34 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             report.add("degraded", "this standby is starting", progress=True)
     elif space.fenced_by:
         facts.role = "replaced"
-        advice = (
-            "finish its promotion if necessary. To make this site its standby, run `trilith standby add NAME` there"
-        )
-        report.add(
-            "unavailable", f"the standby {space.fenced_by} has replaced this site, which serves no clients: {advice}"
-        )
+        _report_fence(space, report)
     elif space.standbys:
+        if space.awaited_standbys:
+            facts.role = "waiting"
+            text = f"this site serves no clients until it hears from the standby {join_names(space.awaited_standbys)}"
+            advice = "a standby may have replaced it while it was down. Start the standby, or serve without it"
+            report.add("unavailable", f"{text}: {advice}", "standby", "skip")
         facts.standbys = await read_standbys(MetaCalls(survey.meta, until=survey.calls.deadline()))
     facts.standbys = facts.standbys or []
     for one in facts.standbys:
         _report_standby(one, report)
         if one.is_plain:
             report.add("degraded", f"the link of the standby {one.name} is not encrypted: {PLAIN_ADVICE}")
-    if survey.unfenced:
-        name, url = survey.unfenced
-        text = f"the old primary is not fenced yet: it may serve clients until this site reaches {url}"
-        report.add("advice", f"{text}. If it is gone for good, `trilith standby remove {name}` ends the attempts")
+    if (fence := survey.pending_fence) and fence.cause:
+        text = f"the old primary is not fenced, and may serve clients at {fence.url}: {fence.cause}"
+        advice = "Stop it, or make it a standby. If it is gone for good, end the attempts to fence it"
+        report.add("degraded", f"{text}. {advice}", "standby", "remove", fence.name)
     report.add_metrics(_STANDBYS, facts.standbys, standby="name")
+
+
+def _report_fence(space: SpaceInfo, report: SectionReport) -> None:
+    who = f"the standby {space.fenced_by}"
+    if space.is_handing_over:
+        outcome = "it finishes or gives up by itself while the sites have contact"
+        report.add("unavailable", f"{who} is replacing this site, which serves no clients: {outcome}")
+    else:
+        advice = "To make this site its standby, run `trilith standby add NAME` there"
+        report.add("unavailable", f"{who} has replaced this site, which serves no clients. {advice}")
 
 
 def _report_standby(one: StandbyFacts, report: SectionReport) -> None:
@@ -59,6 +69,8 @@ def _report_standby(one: StandbyFacts, report: SectionReport) -> None:
             report.add("degraded", f"{who} is connecting", progress=True)
         case "silent":
             cause = one.problem if one.primary else "start it, or remove it"
+            if one.complete_until and not one.primary:
+                cause += ". After its next start, this site serves no clients until it hears from that standby"
             report.add("degraded", f"{who} has no contact with the primary: {has}; {cause}".removesuffix("; "))
         case "failing":
             report.add("degraded", f"{who} has a problem: {one.problem}; {has}")

@@ -10,8 +10,9 @@ from api.protocols.origin.link_tls import is_plain_call
 from api.protocols.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
 from api.protocols.origin.registry import EdgeRegistry
 from api.runtime.http.messages import Request, Response
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused
 from metaraft.protocol.commands.edges import PLAIN_MARK, EdgeReport
+from metaraft.protocol.retry import is_serving_client
 
 REPORT = "report"
 """The name of the call that sends an `EdgeReport`. It returns the names or addresses of the cluster's hosts."""
@@ -54,9 +55,9 @@ class EdgeReportAndEvictionHandlers:
 
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # separate operation name, because a long poll mostly waits
-        found = await self._registry.wait_for_evictions(decode(message, int))
-        if reason := self._space.why_not_primary:  # the edge must not confirm its cached responses
-            raise Unavailable("NotPrimary", reason)
+        await self._space.read()  # after a start, this query makes the leader check its standbys
+        with is_serving_client.set(True):  # only the primary may confirm the edge's cached responses
+            found = await self._registry.wait_for_evictions(decode(message, int))
         # Authenticate again, because the edge may have been removed while it waited for evictions.
         await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))

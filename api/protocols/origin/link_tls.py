@@ -32,6 +32,7 @@ PLAIN_ADVICE = "upgrade the site that runs 0.5.0; if neither does, use https at 
 
 _REFUSALS = {
     "TLSV1_ALERT_ACCESS_DENIED": LinkRefusal.OWN_CLUSTER,
+    "TLSV1_ALERT_INSUFFICIENT_SECURITY": LinkRefusal.IS_STANDBY,
     "TLSV1_ALERT_INTERNAL_ERROR": LinkRefusal.NO_METADATA,
     "TLSV1_ALERT_UNKNOWN_PSK_IDENTITY": LinkRefusal.UNKNOWN_KEY,
 }

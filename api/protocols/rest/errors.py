@@ -29,6 +29,7 @@ STATUS: dict[str, int] = {
     "DeleteConflict": 409,
     "EdgeExists": 409,
     "StandbyExists": 409,
+    "HandoverUnderWay": 409,
     "StillPublic": 409,
     "EntityTooLarge": 413,
     "ExpectationFailed": 417,

@@ -33,6 +33,7 @@ class LinkRefusal(IntEnum):
     """Why a port without a certificate refuses a link. The values are TLS alerts (RFC 8446, 6)."""
 
     OWN_CLUSTER = 49  # access_denied
+    IS_STANDBY = 71  # insufficient_security
     NO_METADATA = 80  # internal_error
     UNKNOWN_KEY = 115  # unknown_psk_identity
 

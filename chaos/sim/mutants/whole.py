@@ -17,7 +17,6 @@ from api.host.folders import forks
 from api.host.joining import newcomer
 from api.operator.standby.follower import Follower
 from api.operator.standby.promotion import RunningStandby
-from api.operator.standby.protocol import Fence
 from api.operator.status import causes
 from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S, do_nothing
@@ -362,8 +361,7 @@ async def _(original: Any, self: Any, store: Any, entries: Any) -> Any:
 
 
 @_whole_product_mutant(
-    "promotes without draining", RunningStandby, "_fence_and_drain", "the standby", "one-folder pause planned-promotion"
+    "promotes without draining", RunningStandby, "_drain", "the standby", "one-folder pause planned-promotion"
 )
-async def _(_original: Any, self: Any) -> Any:
+async def _(*_: Any) -> None:
     """a planned promotion fences the primary, but does not wait for its last writes"""
-    return await self._follower.link.call(Fence(), int)

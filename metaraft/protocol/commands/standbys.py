@@ -1,4 +1,6 @@
-"""Commands that manage the standbys of a cluster. They require feature level 7."""
+"""Commands that manage the standbys of a cluster. They require at least feature level 7."""
+
+from typing import ClassVar
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.standbys import StandbyReport
@@ -60,12 +62,30 @@ class ReportStandby(Command[Done], frozen=True, tag="report_standby"):
 class FenceCluster(Command[Done], frozen=True, tag="fence_cluster"):
     """Refuse all later commands of clients, because the standby `name` replaces the cluster.
 
-    Refused: StandbyPromoted if another standby has done that.
+    With the number of a `handover`, the standby may still lift the fence. Without one, the fence is final.
+
+    Refused: StandbyPromoted if another standby has fenced the cluster, NoSuchStandby, HandoverEnded.
     """
 
     name: str
+    handover: int = 0
 
     level_min, heavy, grows = 7, False, False
+    added: ClassVar = {"handover": 8}
 
 
-type StandbyCommand = AddStandby | EnrollStandby | LimitStandby | RemoveStandby | ReportStandby | FenceCluster
+class LiftFence(Command[Done], frozen=True, tag="lift_fence"):
+    """Record that a standby has given up its handovers up to this number, and lift their fence if there is one.
+
+    Refused: NoSuchStandby, StandbyPromoted if the standby's fence is final.
+    """
+
+    name: str
+    handover: int
+
+    level_min, heavy, grows = 8, False, False
+
+
+type StandbyCommand = (
+    AddStandby | EnrollStandby | LimitStandby | RemoveStandby | ReportStandby | FenceCluster | LiftFence
+)

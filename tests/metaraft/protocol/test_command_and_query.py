@@ -38,6 +38,7 @@ LimitStandby              7  light  never      all
 RemoveStandby             7  light  never      all
 ReportStandby             7  light  never      none
 FenceCluster              7  light  never      all
+LiftFence                 8  light  never      all
 SetCompression            4  light  never      all
 SetCaching                3  light  never      all
 ResumeCluster             1  light  never      all

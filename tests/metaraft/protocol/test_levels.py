@@ -371,6 +371,11 @@ FIELDS_OF_7 = {
     "FenceCluster": ["name"],
 }
 
+FIELDS_OF_8 = {
+    "FenceCluster": ["handover"],
+    "LiftFence": ["name", "handover"],
+}
+
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
 
 UPLOAD = b"u" * 16
@@ -433,7 +438,7 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 def test_every_field_of_a_command_has_a_version() -> None:
     known = FIELD_NAMES_OF_1 | {"VersionSelector": ["revision", "version_id"]}
-    for added in (FIELDS_OF_2, FIELDS_OF_3, FIELDS_OF_4, FIELDS_OF_5, FIELDS_OF_6, FIELDS_OF_7):
+    for added in (FIELDS_OF_2, FIELDS_OF_3, FIELDS_OF_4, FIELDS_OF_5, FIELDS_OF_6, FIELDS_OF_7, FIELDS_OF_8):
         for name, fields in added.items():
             known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_encode_fields__) for kind in structs_in(AnyCommand)} == known
@@ -510,6 +515,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
         level = 5 if isinstance(command, SetTarget) and command.target.kind == "redis" else level
         level = 6 if uses(FIELDS_OF_6, command) else level
         level = 7 if uses(FIELDS_OF_7, command) else level
+        level = 8 if uses(FIELDS_OF_8, command) else level
         assert required_feature_level(command) == (1 if command == ResumeCluster() else level), command
 
 

@@ -9,7 +9,14 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import AddHolders, ConvertChunks, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.commands.standbys import AddStandby, EnrollStandby, FenceCluster, RemoveStandby, ReportStandby
+from metaraft.protocol.commands.standbys import (
+    AddStandby,
+    EnrollStandby,
+    FenceCluster,
+    LiftFence,
+    RemoveStandby,
+    ReportStandby,
+)
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetSpace
@@ -55,6 +62,25 @@ def test_a_fenced_cluster_refuses_clients_and_a_second_promotion_until_it_is_unf
     assert meta.code(FenceCluster("other")) == meta.code(RemoveStandby("s")) == "StandbyPromoted"
     meta.do(RemoveStandby("s", unfences=True))
     assert not isinstance(meta.do(DeleteObject("b", "k")), Failed)
+
+
+@pytest.mark.parametrize(
+    ("commands", "is_fenced", "is_handing_over"),
+    [
+        ([FenceCluster("s", 1), FenceCluster("s", 1)], True, True),
+        ([FenceCluster("s", 1), LiftFence("s", 1), LiftFence("s", 1)], False, False),
+        ([LiftFence("s", 1), FenceCluster("s", 1)], False, False),
+        ([FenceCluster("s", 2), FenceCluster("s", 1), LiftFence("s", 1)], True, True),
+        ([FenceCluster("s", 1), LiftFence("s", 2), FenceCluster("s", 2)], False, False),
+        ([FenceCluster("s", 1), FenceCluster("s"), FenceCluster("s", 2), LiftFence("s", 2)], True, False),
+        ([FenceCluster("other"), LiftFence("s", 1)], True, False),
+    ],
+)
+def test_late_and_repeated_calls_of_a_handover_change_no_fence(meta, commands, is_fenced, is_handing_over):
+    for command in commands:
+        meta.do(command)
+    space = meta.ask(GetSpace()).space
+    assert (bool(space.fenced_by), space.is_handing_over) == (is_fenced, is_handing_over)
 
 
 def test_a_restored_cluster_has_no_standby_and_no_fence(meta):

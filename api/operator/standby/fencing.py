@@ -1,0 +1,57 @@
+"""Delivers the final fence from a promoted standby to its old primary."""
+
+import trio
+from msgspec.structs import replace
+
+from api.operator.process import ApiProcessState, PendingFence
+from api.operator.standby.link import PrimaryLink
+from api.operator.standby.protocol import Fence
+from cluster.config import Config
+from cluster.errors import Refused, TrilithError
+from cluster.idle import is_avoiding_drive_access
+from cluster.local.standby import StandbyRecord, read_standby_record, store_standby_record
+from cluster.log import get_logger
+from cluster.tasks import in_thread
+
+RETRY_S = 2.0
+
+_REFUSALS = {
+    "InvalidStandbyToken": "it refuses the fence, because it was restored or recovered, or has removed this standby",
+    "StandbyPromoted": "another standby has replaced it too",
+}
+
+_log = get_logger("standby")
+
+
+async def fence_old_primary(config: Config, record: StandbyRecord, link: PrimaryLink, process: ApiProcessState) -> None:
+    """Call the old primary until it is fenced, it has become a standby, or an operator ends the calls."""
+    unreachable = "this site cannot reach it"
+    cause = "" if record.may_have_fenced else unreachable
+    while record.stage == "promoted":
+        process.pending_fence = PendingFence(link.token.name, link.token.origins[0], cause)
+        try:
+            if refusal := await _send_fence(link):
+                cause = refusal
+                if record.may_have_fenced:  # an operator has lifted the fence of the handover
+                    await in_thread(store_standby_record, config.base, record := replace(record, may_have_fenced=False))
+            else:
+                await in_thread(store_standby_record, config.base, replace(record, stage="done"))
+                _log.info("old_primary_fenced")
+                break
+        except TrilithError, OSError:
+            cause = cause and unreachable
+        process.pending_fence = PendingFence(link.token.name, link.token.origins[0], cause)
+        await trio.sleep(RETRY_S)
+        if not is_avoiding_drive_access():  # a change of the file wakes this process
+            record = read_standby_record(config.base) or replace(record, stage="done")
+    process.pending_fence = None
+
+
+async def _send_fence(link: PrimaryLink) -> str:
+    """Return the reason why the old primary refuses the fence, or the empty string. Raises the errors of the link."""
+    try:
+        await link.call(Fence(), int)
+    except Refused as error:
+        if error.code != "NotPrimary":  # a site that has become a standby needs no fence
+            return _REFUSALS.get(error.code, f"it refuses the fence ({error.message})")
+    return ""
