@@ -1,4 +1,4 @@
-"""`python administration.py URL FOLDER`: changes the settings of a server, and backs the server up to the empty FOLDER.
+"""`python administration.py URL FOLDER WEBHOOK`: changes a server's settings, and backs it up to the empty FOLDER.
 
 The server was started with MINIO_REGION.
 """
@@ -9,14 +9,14 @@ from browser import Visitor, chromium
 from walk import signed_in
 
 
-def change_settings(visitor: Visitor) -> None:
+def change_settings(visitor: Visitor, webhook: str) -> None:
     """A bad value is explained at its field, and nothing is saved. Good values come into use. Secrets are hidden."""
     page = visitor.page
     visitor.press("Settings", "link")
     visitor.see("Set by the environment variable MINIO_REGION")
     assert visitor.field("Region").is_disabled()
     visitor.field("Public URL").fill("s3.example.com")
-    visitor.field("Alert webhook").fill("http://127.0.0.1:1/secret-path")
+    visitor.field("Alert webhook").fill(f"{webhook}/secret-path")
     visitor.field("Compression").check()
     visitor.field("Scrub period").fill("30d")
     visitor.press("Save")
@@ -24,12 +24,21 @@ def change_settings(visitor: Visitor) -> None:
     assert "compress" not in visitor.call("GET", "operator/settings")["changed"]
     visitor.audit()
     visitor.press("Reset Public URL")
-    visitor.see("3 unsaved changes")
+    last = page.locator(".setting input[type=text]:enabled").last
+    usual = last.input_value()
+    last.fill("?")
+    page.locator(".content").evaluate("(content) => content.scrollTo(0, 0)")
+    visitor.press("Save")
+    reason, bar = page.locator("[data-failure]").bounding_box(), page.locator(".unsaved").bounding_box()
+    assert 0 < last.bounding_box()["y"] < reason["y"] + reason["height"] < bar["y"]
+    last.fill(usual)
+    visitor.page.get_by_placeholder("Find a setting").fill("scrub")
+    visitor.field("Public URL").wait_for(state="hidden")
     visitor.press("Save")
     visitor.see("takes effect only after you restart Trilith")
     page.get_by_text("not yet in use").first.wait_for(state="detached")
     page.reload()
-    assert visitor.field("Alert webhook").input_value() == "http://127.0.0.1:1/[hidden]"
+    assert visitor.field("Alert webhook").input_value() == f"{webhook}/[hidden]"
     assert visitor.field("Scrub period").input_value() == "30d"
     visitor.call("PUT", "rest/buckets/new")
     visitor.go("settings/new")
@@ -63,7 +72,7 @@ def back_up(visitor: Visitor, folder: str) -> None:
     runs.nth(1).wait_for()
     visitor.audit()
     visitor.check_width()
-    for interval, text in (("every week", "every week, keeping the newest 7 runs"), ("never", "is not repeated")):
+    for interval, text in (("every week", "every week, keeping the newest 7 runs"), ("never", "Schedulenone")):
         visitor.press("Change the schedule")
         visitor.field("Repeat").select_option(label=interval)
         visitor.finish("Backup schedule", "Save")
@@ -77,6 +86,6 @@ def back_up(visitor: Visitor, folder: str) -> None:
 if __name__ == "__main__":
     with chromium() as browser:
         root = signed_in(browser, sys.argv[1])
-        change_settings(root)
+        change_settings(root, sys.argv[3])
         back_up(root, sys.argv[2])
         root.close()

@@ -55,7 +55,6 @@ def remove_a_disk(visitor: Visitor, disk: str, last: str) -> None:
     row = page.locator(".disks tr", has_text=disk)
     visitor.press(f"Weight of {disk}")
     visitor.field("Weight").fill("150")
-    visitor.press("Show the plan")
     change(visitor, f"Weight of {disk}", "Change", "would have weight 150", "has weight 150")
     visitor.press(f"Drain {disk}")
     change(visitor, f"Drain {disk}", "Drain", "are copied", "is being drained")

@@ -57,24 +57,6 @@ def compress_a_bucket(visitor: Visitor) -> None:
     visitor.see("which saves 99 %")
 
 
-def read_rewrite(visitor: Visitor) -> None:
-    """A given rewrite is shown with its progress and with what stops it, until it is over."""
-    page, place = visitor.page, "**/buckets/default/copies"
-    progress = {"left": 3, "left_bytes": 3 << 20, "done": 1, "done_bytes": 1 << 20}
-    trouble = {"failed": 2, "failure": "<b>key", "obstacle": "a disk is full"}
-    copies = {"copies": 3, "converting": True, "disks": 3, "rewriting": progress | trouble}
-    page.route(place, lambda route: route.fulfill(json=copies))
-    visitor.go("settings/default")
-    bar = page.get_by_role("progressbar", name=re.compile("3 versions with 3.* MiB left, 1 done"))
-    assert bar.evaluate("(bar) => bar.position") == 0.25
-    visitor.see("The rewrite is blocked: a disk is full")
-    visitor.see("2 failed, such as <b>key")
-    visitor.audit()
-    page.unroute(place)
-    bar.wait_for(state="detached")
-    page.get_by_text("are being converted").wait_for(state="detached")
-
-
 def add_transition(visitor: Visitor) -> None:
     """The form of a rule offers the classes that the cluster has."""
     visitor.call("PUT", "rest/buckets/aging")
@@ -142,24 +124,3 @@ def restore_from_archive(visitor: Visitor) -> None:
     assert download.value.path().read_bytes() == b"long ago"
     visitor.go("cluster")
     page.get_by_role("row", name="GLACIER archive").get_by_text("8 bytes in 1 version").wait_for()
-
-
-def read_bucket_list(visitor: Visitor) -> None:
-    """A bucket's row has its coding, and names the work that fails."""
-    page, about = visitor.page, visitor.call("GET", "rest/buckets/default")
-    visitor.go("buckets")
-    row = page.locator("tr[data-row]", has=page.get_by_role("link", name="default", exact=True))
-    row.get_by_text("3 copies").wait_for()
-    given = {
-        "**/rest/buckets/default": about | {"coded": "4+2", "versioning": "enabled", "rewriting": {"failed": 1}},
-        "**/rest/buckets/default/replication": {"links": [{"error": "refused"}]},
-        "**/operator/targets": {"targets": [{"buckets": [{"bucket": "default", "failing": 2}]}]},
-    }
-    for path, body in given.items():
-        page.route(path, lambda route, _, body=body: route.fulfill(json=body))
-    page.reload()
-    for text in ("EC 4+2", "replication errors", "notification errors", "rewrite errors"):
-        row.get_by_text(text).wait_for()
-    visitor.audit()
-    for path in given:
-        page.unroute(path)

@@ -16,6 +16,7 @@ from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from chaos.harness.processes import ClusterProcesses
 from tests.api.host.backup.site import running_site
 from tests.api.served_cluster import served
+from tests.clients.console.steering import webhook
 from tests.clients.environments import environment
 from tests.driver import NEEDED, TRILITH, Http, Site
 from tests.driver.real import Drive
@@ -73,12 +74,12 @@ async def test_a_browser_brings_an_object_back_from_a_backup(tmp_path) -> None:
 def test_a_browser_changes_settings_and_schedules_a_backup_on_a_server(tmp_path, monkeypatch) -> None:
     python = environment("console", HERE / "requirements.txt")
     monkeypatch.setenv("MINIO_REGION", "eu-north-1")
-    with Site() as site:
+    with Site() as site, webhook() as (hook, _):
         site.start()
         [server], keys = site.servers, dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), site.key, strict=True))
-        line = [python, HERE / "administration.py", f"http://{server.address}:{server.ports[1]}", tmp_path]
+        line = [python, HERE / "administration.py", f"http://{server.address}:{server.ports[1]}", tmp_path, hook]
         subprocess.run(line, env=os.environ | keys, timeout=900, check=True)
-        assert 'alerts.webhook = "http://127.0.0.1:1/[hidden]"' in server.run("settings", "list").stdout
+        assert f'alerts.webhook = "{hook}/[hidden]"' in server.run("settings", "list").stdout
         server.run("backup", "verify", str(tmp_path), "--read")
 
 

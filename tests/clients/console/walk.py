@@ -21,7 +21,7 @@ from finding import make_an_inventory, search_a_bucket
 from live_requests import trace_requests
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from organizing import download_zip, rename_objects, sort_large_folder, sort_objects
-from overview import lose_a_host, read_scrubs, read_standbys, read_time_axis, watch_cluster
+from overview import read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
 from storage import (
@@ -29,8 +29,6 @@ from storage import (
     code_a_bucket,
     compress_a_bucket,
     edit_classes,
-    read_bucket_list,
-    read_rewrite,
     restore_from_archive,
 )
 from targets import notify_a_target
@@ -392,10 +390,7 @@ def main(url: str, large: str, count: str) -> None:
             ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
             ("policies", lambda: write_policy(root)),
             ("overview", lambda: watch_cluster(root)),
-            ("a lost host", lambda: lose_a_host(root)),
             ("time axis", lambda: read_time_axis(root)),
-            ("scrubs", lambda: read_scrubs(root)),
-            ("standbys", lambda: read_standbys(root)),
             ("encryption", lambda: encrypt_an_object(root)),
             ("object lock", lambda: lock_an_object(root)),
             ("live changes", lambda: watch_changes(root)),
@@ -407,8 +402,6 @@ def main(url: str, large: str, count: str) -> None:
             ("encrypted objects", lambda: look_at_encrypted(root)),
             ("coding", lambda: code_a_bucket(root)),
             ("compression", lambda: compress_a_bucket(root)),
-            ("rewrites", lambda: read_rewrite(root)),
-            ("list of buckets", lambda: read_bucket_list(root)),
             ("transitions", lambda: add_transition(root)),
             ("archives", lambda: restore_from_archive(root)),
             ("storage classes", lambda: edit_classes(root)),

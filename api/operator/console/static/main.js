@@ -3,7 +3,6 @@
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/objects/changes.js";
-import { useCheck } from "./pages/cluster/check.js";
 import { Cluster } from "./pages/cluster/cluster.js";
 import { Configuration } from "./pages/cluster/configuration.js";
 import { Edges } from "./pages/edges.js";
@@ -27,7 +26,7 @@ import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
 import { callApi, hasPermission } from "./parts/api.js";
 import { Dialogs } from "./parts/dialog.js";
-import { LoadError, useLoaded } from "./parts/fields.js";
+import { LoadError, useCurrent } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
 import { Notices } from "./parts/notices.js";
 import { useAllowedIamPages } from "./parts/allowed_pages.js";
@@ -72,9 +71,8 @@ function Frame({ session, onSignOut }) {
   const current = route.page || (hasPermission(session, "ReadStatus") ? "overview" : "buckets");
   const page = PAGES[current];
   const content = useRef();
-  const status = useLoaded((signal) => (hasPermission(session, "ReadStatus") ? callApi("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_POLL_MS);
+  const status = useCurrent((signal) => (hasPermission(session, "ReadStatus") ? callApi("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_POLL_MS);
   const state = status.error ? "unavailable" : status.data?.state;
-  const check = useCheck();
   const pageKey = `${route.page}/${route.name}`;
 
   useEffect(() => {
@@ -118,7 +116,7 @@ function Frame({ session, onSignOut }) {
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => mayDrop() && onSignOut()}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
-        <${View} key=${current === "buckets" ? current : pageKey} session=${session} route=${route} status=${status} check=${check} />
+        <${View} key=${current === "buckets" ? current : pageKey} session=${session} route=${route} status=${status} />
       </div>
       <${Dialogs} route=${route} />
       <${Uploads} />

@@ -1,11 +1,13 @@
 // Browses a run of a full backup, and restores objects from it.
 
-import { html, useEffect, useMemo, useState } from "../../vendor/preact.js";
-import { callApi, postLongRunning } from "../../parts/api.js";
-import { Dialog, FormDialog } from "../../parts/dialog.js";
-import { Empty, ObjectErrors, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { html, useEffect, useMemo } from "../../vendor/preact.js";
+import { ActionButton } from "../../parts/action.js";
+import { callApi, getter, postLongRunning } from "../../parts/api.js";
+import { Dialog, FormDialog, openDialog } from "../../parts/dialog.js";
+import { Empty, ObjectErrors, Problem, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
 import { baseName, formatCount, formatSize, fullTime, plural, shortTime, toSentence } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
+import { Field, Switch } from "../../parts/inputs.js";
 import { navigate, routeUrl } from "../../parts/route.js";
 
 const PATH = "/operator/backups/get";
@@ -23,51 +25,38 @@ const RestoreResult = ({ done, onClose }) => html`
 `;
 
 function RestoreDialog({ request, onClose }) {
-  const [done, setDone] = useState(null);
   const aborter = useMemo(() => new AbortController(), []);
-  useEffect(() => () => aborter.abort(), []);
-  async function submit(form) {
-    setDone(await postLongRunning(PATH, { ...request, into: form.get("into").trim(), overwrite: form.has("overwrite") }, aborter.signal));
-  }
-  if (done) return html`<${RestoreResult} done=${done} onClose=${onClose} />`;
+  useEffect(() => () => aborter.abort(), []); // ends only the wait for the result
+  const restore = (form) => postLongRunning(PATH, { ...request, into: form.get("into").trim(), overwrite: form.has("overwrite") }, aborter.signal);
   return html`
-    <${FormDialog} stays title="Restore from the backup" action="Restore" onSubmit=${submit} onClose=${onClose}>
+    <${FormDialog} title="Restore from the backup" action="Restore" fieldOf=${{ InvalidBucketName: "into" }} onSubmit=${restore}
+      onDone=${(done) => openDialog(RestoreResult, { done })} onClose=${onClose}>
       <p><strong class="break">${request.bucket}/${request.prefix}</strong> will be restored with its versions and timestamps. The restore continues if you close this dialog or the console.</p>
-      <label>Destination bucket<input name="into" defaultValue=${request.bucket} required autocapitalize="off" spellcheck="false" />
-        <small>The bucket is created if it does not exist.</small></label>
-      <label><input type="checkbox" name="overwrite" role="switch" /> Overwrite existing objects that differ from the backup</label>
+      <${Field} label="Destination bucket" name="into" value=${request.bucket} required hint="The bucket is created if it does not exist." />
+      <${Switch} name="overwrite">Overwrite existing objects that differ from the backup<//>
     <//>
   `;
 }
 
 // Shows this host's latest restore. A restore keeps running on the server if the console is closed.
 function LatestRestore() {
-  const [latest, setLatest] = useState(null);
-  const [isShown, setShown] = useState(false);
-  const fail = (error) => setLatest((before) => ({ ...before, error: error.message }));
-  const read = () => callApi("GET", PATH).then(setLatest, fail);
-  useEffect(() => {
-    if (latest && !latest.running) return undefined;
-    const timer = setTimeout(read, latest ? POLL_MS : 0);
-    return () => clearTimeout(timer);
-  }, [latest]);
-  const { request, began_ms: began, running, outcome, error } = latest ?? {};
+  const loaded = useCurrent(getter(PATH), [], POLL_MS);
+  const { request, began_ms: began, running, outcome, error } = loaded.data ?? {};
   return request && html`
     <section class="card">
       <header><h2>Latest restore</h2>
-        ${running && html`<button class="secondary" onClick=${() => callApi("DELETE", PATH).then(read, fail)}>Stop the restore</button>`}
-        ${outcome && html`<button class="secondary" onClick=${() => setShown(true)}>Show the result</button>`}</header>
-      <p class="break">${request.bucket}/${request.prefix} into ${request.into || request.bucket}, started ${fullTime(began)}${running && html`<progress aria-label="Restore" />`}</p>
-      ${outcome?.failed > 0 && html`<p class="problem"><${Icon} name="alert" /> Some objects were not restored.</p>`}
-      ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${toSentence(error)}</p>`}
-      ${isShown && outcome && html`<${RestoreResult} done=${outcome} onClose=${() => setShown(false)} />`}
+        ${running && html`<${ActionButton} class="secondary" onRun=${() => callApi("DELETE", PATH)}>Stop the restore<//>`}
+        ${outcome && html`<button class="secondary" onClick=${() => openDialog(RestoreResult, { done: outcome })}>Show the result</button>`}</header>
+      <${WhenLoaded} loaded=${loaded}>${() => html`
+        <p class="break">${request.bucket}/${request.prefix} into ${request.into || request.bucket}, started ${fullTime(began)}${running && html`<progress aria-label="Restore" />`}</p>
+        ${outcome?.failed > 0 && html`<${Problem} text="Some objects were not restored." />`}
+        ${error && html`<${Problem} text=${error} />`}
+      `}<//>
     </section>
   `;
 }
 
 export function BackupBrowser({ route: { name: bucket, rest: prefix, query: { destination = "", run, after = "" } } }) {
-  const [chosen, setChosen] = useState(null);
-  const [closed, setClosed] = useState(0);
   const request = { destination, run, bucket, prefix, after };
   const loaded = useLoaded((signal) => postLongRunning("/operator/backups/ls", request, signal), [JSON.stringify(request)]);
   const routeQuery = run ? { destination, run } : { destination };
@@ -86,7 +75,7 @@ export function BackupBrowser({ route: { name: bucket, rest: prefix, query: { de
         <th scope="row" class="break">${isObject ? name : html`<a href=${routeUrl(["backup", target.bucket, target.prefix], routeQuery)}>${name}</a>`}</th>
         <td data-name="Size">${isObject && formatSize(entry.size)}</td>
         <td data-name="Changed">${isObject && shortTime(entry.created)}</td>
-        <td><button class="secondary" aria-label=${`Restore ${name}`} onClick=${() => setChosen({ destination, run: shownRun, ...target })}><${Icon} name="restore" /> Restore</button></td>
+        <td><button class="secondary" aria-label=${`Restore ${name}`} onClick=${() => openDialog(RestoreDialog, { request: { destination, run: shownRun, ...target } })}><${Icon} name="restore" /> Restore</button></td>
       </tr>
     `;
   };
@@ -97,7 +86,7 @@ export function BackupBrowser({ route: { name: bucket, rest: prefix, query: { de
           ${steps.map(([name, address], index) => html`<li><a href=${address} aria-current=${index === steps.length - 1 ? "page" : undefined}>${name || "(no name)"}</a></li>`)}
         </ol></nav>
       </header>
-      <${LatestRestore} key=${closed} />
+      <${LatestRestore} />
       <${WhenLoaded} loaded=${loaded}>${(found) => html`
         <div class="card">
           <form class="actions" onSubmit=${search}>
@@ -115,7 +104,6 @@ export function BackupBrowser({ route: { name: bucket, rest: prefix, query: { de
           ${found.more && html`<p><a href=${routeUrl(["backup", bucket, prefix], { destination, run: found.run, after: found.entries.at(-1).key })}>Next page</a></p>`}
         </div>
       `}<//>
-      ${chosen && html`<${RestoreDialog} request=${chosen} onClose=${() => { setChosen(null); setClosed(closed + 1); }} />`}
     </main>
   `;
 }

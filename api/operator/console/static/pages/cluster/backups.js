@@ -1,13 +1,14 @@
 // The table of backups on the overview, and the Backups page, which starts and schedules backups and lists their runs.
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
-import { callApi, hasPermission, postLongRunning } from "../../parts/api.js";
-import { Badge, Empty, Problem, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { ActionButton } from "../../parts/action.js";
+import { callApi, getter, hasPermission, postLongRunning } from "../../parts/api.js";
+import { openDialog } from "../../parts/dialog.js";
+import { Badge, Empty, Problem, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
 import { duration, formatSize, fullTime, plural, relativeTime, toSentence } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { notify, notifyError } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
-import { ADD_PATH, NewBackup, PASSWORD_PATH, PasswordDialog, SCHEDULES_PATH, ScheduleDialog, describeInterval } from "./backup_forms.js";
+import { ADD_PATH, FirstBackup, PASSWORD_PATH, SCHEDULES_PATH, ScheduleDialog, describeInterval, openPasswordForm, openRemoval } from "./backup_forms.js";
 
 const POLL_MS = 3000;
 
@@ -26,6 +27,10 @@ const LatestRun = ({ backup: { age_s: age, progress, error } }) =>
   (progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`);
 
 const describeSchedule = (every, paused) => (every ? `${describeInterval(every)}${paused ? ", paused" : ""}` : "none");
+
+const describeKept = ({ keep }) => `, keeping ${keep ? `the newest ${plural(keep, "run")}` : "all runs"}`;
+
+const hasGoodRun = ({ age_s: age, dated_ahead: isAhead }) => age !== null || isAhead;
 
 // The server can open a folder or a target. A URL needs credentials that only the command had.
 const canOpen = ({ full, destination }) => full && !destination.includes("://");
@@ -60,7 +65,6 @@ function Runs({ destination, version, mayRestore }) {
   const loaded = useLoaded((signal) => postLongRunning("/operator/backups/runs", { destination }, signal), [destination, version]);
   return html`
     <${WhenLoaded} loaded=${loaded}>${({ runs, unreadable }) => html`
-      ${loaded.error && html`<${Problem} text=${loaded.error.message} />`}
       ${unreadable.length > 0 && html`<${Problem} text=${`These runs cannot be read: ${unreadable.join(", ")}`} />`}
       <table class="stacked">
         <thead><tr><th scope="col">Run</th><th scope="col">State</th><th scope="col">Content</th><th scope="col">Sent</th><td /></tr></thead>
@@ -85,34 +89,37 @@ const LatestResult = ({ latest: { outcome, error, began_ms: began } }) => html`
   ${outcome?.notes.map((text) => html`<${Problem} kind="warn" text=${text} />`)}
 `;
 
-function Destination({ backup, schedule, latest, paused, session, onChange }) {
-  const [isScheduling, setScheduling] = useState(false);
-  const [isStarting, setStarting] = useState(false);
+function Destination({ backup, schedule, latest, paused, session, asksPassword }) {
   const [areRunsShown, setRunsShown] = useState(false);
   const { destination } = backup;
-  const [mayManage, mayRestore] = ["ManageBackups", "RestoreObjects"].map((action) => canOpen(backup) && hasPermission(session, action));
-  const maySchedule = mayManage || (schedule && hasPermission(session, "ManageBackups"));
+  const isManager = hasPermission(session, "ManageBackups");
+  const [mayManage, mayRestore] = [isManager, hasPermission(session, "RestoreObjects")].map((isAllowed) => isAllowed && canOpen(backup));
   const isRunning = backup.progress !== null || Boolean(latest?.running);
-  async function start() {
-    setStarting(true);
-    await postLongRunning(ADD_PATH, { destination, keep: schedule?.keep ?? 0 }).then(() => notify("The backup has started."), notifyError);
-    setStarting(false);
-    onChange();
-  }
+  // The cluster keeps a schedule once the first run has finished. Until then, only the request for that run has it.
+  const isUnfinished = !hasGoodRun(backup) && !schedule;
+  const pending = isUnfinished && latest?.request;
+  const mayContinue = isUnfinished && isManager && (destination.startsWith("target:") || (session.root && destination.startsWith("/")));
+  const button = (text, onClick) => html`<button class="secondary" onClick=${onClick}>${text}</button>`;
   return html`
     <section class="card backup" aria-label=${destination}>
       <header>
         <h2 class="break">${destination}</h2>
         <div class="actions">
           ${mayRestore && html`<a role="button" class="secondary" href=${routeUrl(["backup"], { destination })}>Restore objects</a>`}
-          ${maySchedule && html`<button class="secondary" onClick=${() => setScheduling(true)}>Change the schedule</button>`}
-          ${latest?.running && html`<button class="secondary" onClick=${() => callApi("DELETE", ADD_PATH).then(onChange, notifyError)}>Stop the backup</button>`}
-          ${mayManage && !isRunning && html`<button class="secondary" aria-busy=${isStarting ? "true" : "false"} disabled=${isStarting} onClick=${start}>Back up now</button>`}
+          ${(mayManage || (schedule && isManager)) && button("Change the schedule", () => openDialog(ScheduleDialog, { destination }))}
+          ${latest?.running && html`<${ActionButton} class="secondary" onRun=${() => callApi("DELETE", ADD_PATH)}>Stop the backup<//>`}
+          ${mayManage && !isRunning && html`
+            <${ActionButton} class="secondary" notice="The backup has started." onRun=${() => postLongRunning(ADD_PATH, { destination, keep: schedule?.keep ?? 0 })}>Back up now<//>
+          `}
+          ${mayContinue && !isRunning && button("Continue", () => openDialog(FirstBackup, { session, asksPassword, destination, schedule: pending || {} }))}
+          ${isManager && !isRunning && button("Remove", () => openRemoval(destination))}
         </div>
       </header>
       <dl class="facts">
         <div><dt>Last good backup</dt><dd><${LastGood} backup=${backup} paused=${paused} /></dd></div>
-        <div><dt>Schedule</dt><dd>${describeSchedule(backup.every_s, paused)}${schedule && `, keeping ${schedule.keep ? `the newest ${plural(schedule.keep, "run")}` : "all runs"}`}</dd></div>
+        <div><dt>Schedule</dt><dd>${pending?.every_s
+          ? `${describeInterval(pending.every_s)}${describeKept(pending)}, once the first run has finished`
+          : describeSchedule(backup.every_s, paused) + (schedule ? describeKept(schedule) : "")}</dd></div>
         ${schedule && !paused && !isRunning && html`<div><dt>Next run</dt><dd>${fullTime(schedule.next)}</dd></div>`}
         <div><dt>Latest run</dt><dd>${isRunning && backup.progress === null ? html`<progress aria-label="Backup" />` : html`<${LatestRun} backup=${backup} />`}</dd></div>
       </dl>
@@ -123,56 +130,50 @@ function Destination({ backup, schedule, latest, paused, session, onChange }) {
           ${areRunsShown && html`<${Runs} destination=${destination} version=${`${schedule?.last_good} ${latest?.outcome?.run}`} mayRestore=${mayRestore} />`}
         </details>
       `}
-      ${isScheduling && html`<${ScheduleDialog} destination=${destination} schedule=${schedule} onChange=${onChange} onClose=${() => setScheduling(false)} />`}
     </section>
   `;
 }
 
 // Says which password a restore needs. `source` is "backup", "root", or null if there is none.
-function Password({ source, session, onChange }) {
-  const [isSetting, setSetting] = useState(false);
-  return html`
-    <div class="card inline">
-      <span>${source ? `A restore needs a backup and the ${source} password.` : html`<${Badge} kind="warn">No backup password<//> A restore needs one, and only the root key can set it.`}</span>
-      ${session.root && html`<button class="secondary" onClick=${() => setSetting(true)}>${source === "backup" ? "Change the password" : "Set a backup password"}</button>`}
-      ${isSetting && html`<${PasswordDialog} onChange=${onChange} onClose=${() => setSetting(false)} />`}
-    </div>
-  `;
-}
+const Password = ({ source, session }) => html`
+  <div class="card inline">
+    <span>${source ? `A restore needs a backup and the ${source} password.` : html`<${Badge} kind="warn">No backup password<//> A restore needs one, and only the root key can set it.`}</span>
+    ${session.root && html`<button class="secondary" onClick=${openPasswordForm}>${source === "backup" ? "Change the password" : "Set a backup password"}</button>`}
+  </div>
+`;
 
 export function Backups({ status, session }) {
-  const [isAdding, setAdding] = useState(false);
   const mayManage = hasPermission(session, "ManageBackups");
-  const loaded = useLoaded(async (signal) => {
-    const [{ schedules }, { source }, latest] = await Promise.all([SCHEDULES_PATH, PASSWORD_PATH, mayManage && ADD_PATH].map((path) => path && callApi("GET", path, undefined, { signal })));
+  const loaded = useCurrent(async (signal) => {
+    const [{ schedules }, { source }, latest] = await Promise.all([SCHEDULES_PATH, PASSWORD_PATH, mayManage && ADD_PATH].map((path) => path && getter(path)(signal)));
     return { schedules, source, latest: latest?.request ? latest : null };
   }, [], POLL_MS);
-  const { schedules = [], source, latest } = loaded.data ?? {};
-  useEffect(status.reload, [JSON.stringify(loaded.data)]); // the status is polled less often
-  const reload = () => { loaded.reload(); status.reload(); };
+  useEffect(status.reload, [JSON.stringify(loaded.data), Boolean(loaded.error)]); // the status is polled less often
+  const asksPassword = session.root && loaded.data?.source === null;
+  const showBackups = (backups, paused) => ({ schedules, source, latest }) => {
+    const isListed = (one) => one.destination === latest?.request.destination;
+    return html`
+      ${latest?.running && !backups.some(isListed) && html`<p class="card" aria-busy="true">Starting the backup to ${latest.request.destination}</p>`}
+      ${backups.map((backup) => html`
+        <${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} asksPassword=${asksPassword}
+          schedule=${schedules.find((one) => one.destination === backup.destination)} latest=${isListed(backup) ? latest : null} />
+      `)}
+      ${backups.length > 0 ? html`<${Password} source=${source} session=${session} />` : html`
+        <${Empty} icon="restore" title="No backups yet">
+          <p>A backup saves all objects, users and settings to another drive or to another S3 store. Each later run sends only the new data.</p>
+        <//>
+      `}
+    `;
+  };
   return html`
     <main>
       <header class="title"><h1>Backups</h1>
-        ${mayManage && status.data?.backups && html`<button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New backup</button>`}</header>
-      <${WhenLoaded} loaded=${status}>${({ backups, paused, role }) => {
-        if (!backups) return html`<${Empty} icon="restore" title=${role === "standby" ? "A standby makes no backups" : "The state of the backups is currently unknown"} />`;
-        const isListed = (one) => one.destination === latest?.request.destination;
-        return html`
-          ${status.error && html`<${Problem} text=${`This page may be out of date. ${status.error.message}`} />`}
-          ${latest?.running && !backups.some(isListed) && html`<p class="card" aria-busy="true">Starting the backup to ${latest.request.destination}</p>`}
-          ${backups.map((backup) => html`
-            <${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} onChange=${reload}
-              schedule=${schedules.find((one) => one.destination === backup.destination)} latest=${isListed(backup) ? latest : null} />
-          `)}
-          ${backups.length > 0 && loaded.data && html`<${Password} source=${source} session=${session} onChange=${reload} />`}
-          ${backups.length === 0 && html`
-            <${Empty} icon="restore" title="No backups yet">
-              <p>A backup saves all objects, users and settings to another drive or to another S3 store. Each later run sends only the new data.</p>
-            <//>
-          `}
-        `;
-      }}<//>
-      ${isAdding && html`<${NewBackup} session=${session} asksPassword=${session.root && source === null} onChange=${reload} onClose=${() => setAdding(false)} />`}
+        ${mayManage && status.data?.backups && loaded.data && html`
+          <button onClick=${() => openDialog(FirstBackup, { session, asksPassword })}><${Icon} name="plus" /> New backup</button>
+        `}</header>
+      <${WhenLoaded} loaded=${status}>${({ backups, paused, role }) => (backups
+        ? html`<${WhenLoaded} loaded=${status.error && loaded.data ? { data: loaded.data } : loaded}>${showBackups(backups, paused)}<//>`
+        : html`<${Empty} icon="restore" title=${role === "standby" ? "A standby makes no backups" : "The state of the backups is currently unknown"} />`)}<//>
     </main>
   `;
 }

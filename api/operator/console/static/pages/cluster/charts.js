@@ -3,8 +3,8 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { callApi } from "../../parts/api.js";
 import { Chart } from "../../parts/chart.js";
+import { Problem } from "../../parts/fields.js";
 import { formatCount, formatSize, milliseconds } from "../../parts/format.js";
-import { notifyError } from "../../parts/notices.js";
 
 const SAMPLES_MAX = 360;
 const FIELDS = ["at_s", "requests", "errors", "received_bytes", "sent_bytes", "median_ms", "p99_ms", "used_bytes", "total_bytes"];
@@ -30,7 +30,7 @@ function useTraffic() {
           setKnown(last);
         }
       } catch (error) {
-        if (error.status !== 0 && error.status !== 503) notifyError(error);
+        setKnown({ ...last, error });
       }
       timer = setTimeout(load, wait_s * 1000);
     };
@@ -45,10 +45,11 @@ const bytesPerSecond = (value) => `${formatSize(value)}/s`;
 const zeroAsGap = (value) => value || null; // without requests there is no response time
 
 export function Charts() {
-  const { process, columns: series } = useTraffic();
+  const { process, columns: series, error } = useTraffic();
   return html`
     <section>
       <h2 class="heading">Traffic</h2>
+      ${error && html`<${Problem} kind="warn" text=${`The charts have stopped. ${error.message}`} />`}
       <div class="charts">
         <${Chart} title="Requests" names=${["all", "failed"]} data=${[series.at_s, series.requests, series.errors]} format=${perSecond} />
         <${Chart} title="Throughput" names=${["out", "in"]} isSize data=${[series.at_s, series.sent_bytes, series.received_bytes]} format=${bytesPerSecond} />

@@ -112,14 +112,14 @@ const Members = ({ members }) => html`
   </section>
 `;
 
-export const Cluster = ({ session, status, check }) => html`
+export const Cluster = ({ session, status }) => html`
   <main>
     <header class="title"><h1>Cluster</h1></header>
     <${WhenLoaded} loaded=${status}>${(found) => html`
       ${(status.error || found.state !== "ok") && html`<${HealthSummary} loaded=${status} session=${session} />`}
-      <${Disks} disks=${found.chunkds} mayChange=${hasPermission(session, "ManageDisks")} onChange=${status.reload} />
-      ${hasPermission(session, "RunChecks") && html`<${Check} check=${check} />`}
-      ${found.classes && html`<${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />`}
+      <${Disks} disks=${found.chunkds} mayChange=${hasPermission(session, "ManageDisks")} />
+      ${hasPermission(session, "RunChecks") && html`<${Check} mayStart=${found.chunkds.some((disk) => disk.has_metadata)} />`}
+      ${found.classes && html`<${Classes} status=${found} mayChange=${session.root} />`}
       <${Layout} status=${found} />
       <${Members} members=${found.members} />
       <${Services} services=${found.services} />

@@ -1,12 +1,12 @@
 // The cluster's Settings page: a form for the common settings, and a list of the others. The server supplies the
 // explanations, validates the values and hides the secrets (api/operator/settings.py).
 
-import { html, useEffect, useState } from "../../vendor/preact.js";
-import { callApi } from "../../parts/api.js";
-import { Badge, Empty, Problem, ServerMessage, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { html, useEffect, useRef, useState } from "../../vendor/preact.js";
+import { callApi, getter } from "../../parts/api.js";
+import { Badge, Empty, Problem, ServerMessage, WhenLoaded, reloadCurrent, useCurrent } from "../../parts/fields.js";
+import { FieldProblem, Form } from "../../parts/form.js";
 import { plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { notify } from "../../parts/notices.js";
 
 const PATH = "/operator/settings";
 const POLL_MS = 3000;
@@ -33,76 +33,85 @@ function describeDefault(setting) {
   return text ? `\`${text}\`` : setting.unset;
 }
 
-// An empty field restores the default, unless empty is itself a value of the setting.
-const toChange = ({ key, default: usual }, draft) => ({ key, value: draft?.trim() || (usual === "" || Array.isArray(usual) ? (draft && "") : null) });
+// Returns the changes that a form's fields make to `settings`. The default's own value restores the default, and so
+// does an empty field, unless empty is itself a value of the setting.
+function findChanges(settings, form) {
+  return settings.filter((setting) => !setting.set_by).flatMap((setting) => {
+    const { key, kind, value, default: usual } = setting;
+    const text = kind === "switch" ? String(form.has(key)) : form.get(key)?.trim();
+    if (text === undefined || text === toText(setting, value)) return [];
+    const isDefault = text ? !setting.is_planned && text === toText(setting, usual) : usual !== "" && !Array.isArray(usual);
+    return [{ key, value: isDefault ? null : text }];
+  });
+}
 
-// `draft` is the text that the user has typed, null after a reset to the default, and undefined without a change.
-function Setting({ setting, draft, error, onChange }) {
+// `setting` has the value that the form has loaded. `isPending` is more recent.
+function Setting({ setting, isPending, isHidden }) {
   const { key, title, kind, meaning, example, set_by: source } = setting;
   const [stored, usual] = [setting.value, setting.default].map((value) => toText(setting, value));
-  const text = draft === undefined ? stored : (draft ?? usual);
-  const edit = (typed) => onChange(typed === stored ? undefined : typed);
-  const shared = { id: key, disabled: Boolean(source), "aria-describedby": `${key}-help`, "aria-invalid": error ? "true" : undefined };
+  const [text, setText] = useState(stored);
+  const shared = { id: key, name: key, disabled: Boolean(source), "aria-describedby": `${key}-help` };
   return html`
-    <div class="card setting">
+    <div class="card setting" hidden=${isHidden && text === stored}>
       <div class="setting-name"><label for=${key}>${title}</label><small>${key}</small></div>
       ${kind === "switch"
-        ? html`<input ...${shared} type="checkbox" role="switch" checked=${text === "true"} onChange=${(event) => edit(String(event.target.checked))} />`
-        : html`<input ...${shared} type=${kind === "number" ? "number" : "text"} value=${text} placeholder=${example && `For example, ${example}`}
-            spellcheck="false" autocapitalize="off" autocomplete="off" onInput=${(event) => edit(event.target.value)} />`}
+        ? html`<input ...${shared} type="checkbox" role="switch" checked=${text === "true"} onInput=${({ target }) => setText(String(target.checked))} />`
+        : html`<input ...${shared} type=${kind === "number" ? "number" : "text"} value=${text} placeholder=${example && `For example, ${example}`} autocomplete="off" onInput=${({ target }) => setText(target.value)} />`}
       <div id=${`${key}-help`}>
-        ${error && html`<${Problem} text=${error} />`}
+        <${FieldProblem} name=${key} />
         <small>
           <${ServerMessage} text=${meaning} /> ${HINTS[kind]} <${ServerMessage} text=${`default: ${describeDefault(setting)}`} />
-          ${!source && !setting.is_planned && text !== usual && html`<button type="button" class="link" aria-label=${`Reset ${title}`} onClick=${() => onChange(stored === usual ? undefined : null)}>Reset</button>`}
+          ${!source && !setting.is_planned && text !== usual && html`<button type="button" class="link" data-edits aria-label=${`Reset ${title}`} onClick=${() => setText(usual)}>Reset</button>`}
         </small>
         ${text.includes("[hidden]") && html`<small>The secret part is hidden. To change this setting, enter the whole value again.</small>`}
         ${source && html`<small><${Badge} kind="warn">locked<//> <${ServerMessage} text=${`set by ${source} at each start. Change it there`} /></small>`}
         ${setting.needs_restart && html`<small>A change takes effect after you restart Trilith on each host.</small>`}
-        ${setting.is_pending && html`<small><${Badge} kind="warn">not yet in use<//> The server is applying this change.</small>`}
+        ${isPending && html`<small><${Badge} kind="warn">not yet in use<//> The server is applying this change.</small>`}
       </div>
     </div>
   `;
 }
 
-function CommonSettings({ settings, shown, onSaved }) {
-  const [drafts, setDrafts] = useState({});
-  const [{ isBusy, failedKey, error }, setState] = useState({});
-  const changed = settings.filter(({ key }) => drafts[key] !== undefined);
-  useEffect(() => { if (failedKey) document.getElementById(failedKey)?.focus(); }, [failedKey]);
-  const reset = (next) => { setDrafts(next); setState({}); };
-  async function save(event) {
-    event.preventDefault();
-    setState({ isBusy: true });
-    const changes = changed.map((setting) => toChange(setting, drafts[setting.key]));
-    try {
-      await callApi("PATCH", PATH, { changes });
-      notify(changes.length === 1 ? "The setting is saved." : "The settings are saved.");
-      onSaved();
-      reset({});
-    } catch (failure) {
-      setState({ failedKey: changes[failure.operation]?.key, error: failure.message });
-    }
+const saveBar = ({ submit, isChanged, undo }) => isChanged && html`
+  <div class="unsaved">
+    <span>You have unsaved changes. Saving restarts the API processes, so requests may wait for a few seconds.</span>
+    <button type="button" class="secondary" onClick=${undo}>Discard</button>
+    ${submit}
+  </div>
+`;
+
+// `latest` has the settings as they were last polled, and `matching` has those that the search finds.
+function CommonSettings({ latest, matching }) {
+  const container = useRef();
+  const shown = useRef([]);
+  useEffect(() => { reloadCurrent(); }, [JSON.stringify(latest)]); // a form does not poll
+  const readChanges = () => (container.current ? findChanges(shown.current, new FormData(container.current.closest("form"))) : []);
+  // Only the changed settings are saved, so a change of another setting elsewhere is no conflict.
+  function edited(settings) {
+    const keys = readChanges().map(({ key }) => key);
+    return settings.filter(({ key }) => keys.length === 0 || keys.includes(key)).map(({ value, set_by: source }) => [value, source]);
   }
-  const visible = settings.filter((one) => shown.includes(one) || changed.includes(one));
-  return html`
-    <form onSubmit=${save}>
-      ${[...new Set(visible.map(({ group }) => group))].map((name) => html`
+  async function save(form) {
+    const changes = findChanges(shown.current, form);
+    if (changes.length === 0) return;
+    await callApi("PATCH", PATH, { changes }).catch((error) => {
+      throw Object.assign(error, { field: changes[error.operation]?.key });
+    });
+  }
+  function fields(settings) {
+    shown.current = settings;
+    return html`<div ref=${container}>${[...Map.groupBy(settings, ({ group }) => group)].map(([name, members]) => html`
+      <section class="settings">
         <h2 class="heading">${name}</h2>
-        <div class="group">${visible.filter(({ group }) => group === name).map((setting) => html`
-          <${Setting} key=${setting.key} setting=${setting} draft=${drafts[setting.key]} error=${failedKey === setting.key && error}
-            onChange=${(draft) => reset({ ...drafts, [setting.key]: draft })} />
+        <div class="group">${members.map((setting) => html`
+          <${Setting} key=${setting.key} setting=${setting} isHidden=${!matching.some(({ key }) => key === setting.key)}
+            isPending=${latest.some(({ key, is_pending: isPending }) => key === setting.key && isPending)} />
         `)}</div>
-      `)}
-      ${changed.length > 0 && html`
-        <div class="unsaved">
-          ${error && html`<${Problem} text=${failedKey ? "Nothing was saved. Correct the marked setting." : error} />`}
-          <span>${plural(changed.length, "unsaved change")}. Saving restarts the API processes, so requests may wait for a few seconds.</span>
-          <button type="button" class="secondary" onClick=${() => reset({})}>Discard</button>
-          <button type="submit" aria-busy=${isBusy ? "true" : "false"} disabled=${isBusy}>Save</button>
-        </div>
-      `}
-    </form>
+      </section>
+    `)}</div>`;
+  }
+  return html`
+    <${Form} load=${async (signal) => (await getter(PATH)(signal)).common} edited=${edited} onSubmit=${save} notice="The settings are saved." buttons=${saveBar}>${fields}<//>
   `;
 }
 
@@ -122,7 +131,7 @@ const OtherSettings = ({ rows, changed, isOpen }) => rows.length > 0 && html`
 `;
 
 export function Configuration({ session }) {
-  const loaded = useLoaded((signal) => callApi("GET", PATH, undefined, { signal }), [], POLL_MS);
+  const loaded = useCurrent(getter(PATH), [], POLL_MS);
   const [text, setText] = useState("");
   const wanted = text.trim().toLowerCase();
   return html`
@@ -139,7 +148,7 @@ export function Configuration({ session }) {
         return html`
           ${needsRestart && html`<${Problem} kind="warn" text="A saved change takes effect only after you restart Trilith. With several hosts, restart one at a time." />`}
           ${!shown.length && !rows.length && html`<${Empty} icon="search" title="No matching settings" />`}
-          <${CommonSettings} settings=${common} shown=${shown} onSaved=${loaded.reload} />
+          <${CommonSettings} latest=${common} matching=${shown} />
           <${OtherSettings} rows=${rows} changed=${changed} isOpen=${Boolean(wanted)} />
         `;
       }}<//>

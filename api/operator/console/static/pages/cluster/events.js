@@ -1,7 +1,7 @@
 // Recent events of the cluster: the newest first.
 
 import { html, useState } from "../../vendor/preact.js";
-import { callApi } from "../../parts/api.js";
+import { getter } from "../../parts/api.js";
 import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { fullTime } from "../../parts/format.js";
 
@@ -25,7 +25,7 @@ function Event({ event }) {
 }
 
 export function Events() {
-  const loaded = useLoaded((signal) => callApi("GET", "/operator/events", undefined, { signal }), [], EVERY_MS);
+  const loaded = useLoaded(getter("/operator/events"), [], EVERY_MS);
   const [showsAll, setShowsAll] = useState(false);
   return html`
     <section class="card events">

@@ -1,12 +1,14 @@
 // The health of the cluster and its findings: problems first, then progress and advice. Informational findings are
 // collapsed.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html } from "../../vendor/preact.js";
 import { hasPermission, postLongRunning } from "../../parts/api.js";
-import { Confirm } from "../../parts/dialog.js";
+import { openForm } from "../../parts/dialog.js";
 import { CopyButton, ServerMessage } from "../../parts/fields.js";
+import { Plan } from "../../parts/form.js";
 import { duration, formatSize, fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
+import { Outcome } from "./disk_change.js";
 
 const STATES = {
   ok: ["good", "check", "Everything works"],
@@ -19,19 +21,21 @@ const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact"
 
 const Command = ({ text }) => html`<div class="snippet"><pre class="code" tabindex="0">${text}</pre><${CopyButton} quiet text=${text} /></div>`;
 
-const CANCEL_RESULTS = {
-  add: "The data moves back, and the server releases all new folders.",
-  remove: "The drive stays in the server, and the buckets get their previous redundancy.",
-  replace: "The server releases the new drive, and waits for another one.",
-  layout: "The server returns to its previous layout.",
-};
-
-const CancelChange = ({ finding: { text, change }, onChange, onClose }) => html`
-  <${Confirm} title="Cancel this change" action="Undo the change" onClose=${onClose}
-    onSubmit=${() => postLongRunning("/operator/disks/cancel", { change }).finally(onChange)}>
-    <${ServerMessage} text=${text} /><br />${CANCEL_RESULTS[change.split(" ")[0]]}
-  <//>
-`;
+function openCancellation({ text, change }) {
+  const send = (plan, signal) => postLongRunning("/operator/disks/cancel", { change, plan }, signal);
+  openForm({
+    title: "Cancel this change",
+    action: "Undo the change",
+    danger: true,
+    onSubmit: () => send(false),
+    notice: "The change is cancelled.",
+    fields: html`
+      <p><${ServerMessage} text=${text} /></p>
+      <h3>Plan</h3>
+      <${Plan} load=${(_, signal) => send(true, signal)}>${(plan) => html`<${Outcome} outcome=${plan} />`}<//>
+    `,
+  });
+}
 
 // Without `onCancel`, a change of the drives shows the command that cancels it instead of a button.
 function Finding({ finding, onCancel }) {
@@ -66,9 +70,8 @@ export function Repair({ repair: { step, chunks, checked, made, left, left_bytes
   `;
 }
 
-export function HealthSummary({ loaded: { data, error, reload }, session }) {
-  const [cancelled, setCancelled] = useState();
-  const onCancel = hasPermission(session, "ManageDisks") && setCancelled;
+export function HealthSummary({ loaded: { data, error }, session }) {
+  const onCancel = hasPermission(session, "ManageDisks") && openCancellation;
   const status = error ? { state: "unavailable", findings: [{ severity: "degraded", text: error.message }] } : data;
   const { state, repair, findings } = status;
   const [advice, facts] = ["advice", "fact"].map((wanted) => findings.filter(({ severity }) => severity === wanted));
@@ -85,6 +88,5 @@ export function HealthSummary({ loaded: { data, error, reload }, session }) {
       ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
       ${facts.length > 0 && html`<details><summary>${plural(facts.length, "informational message")}</summary><${Findings} list=${facts} /></details>`}
     </section>
-    ${cancelled && html`<${CancelChange} finding=${cancelled} onChange=${reload} onClose=${() => setCancelled()} />`}
   `;
 }

@@ -59,7 +59,7 @@ export function Trace() {
     if (!filter) setFound(EMPTY_TRACE);
     setFilter(filter ? null : [...new FormData(event.target)].filter(([, value]) => value));
   }
-  const field = { disabled: Boolean(filter), spellcheck: false, autocapitalize: "off" };
+  const field = { disabled: Boolean(filter), autocapitalize: "off" };
   const state = !filter ? "Stopped" : found.cursor ? `Tracing ${found.processes.join(", ")}` : "Starting…";
   return html`
     <main>
