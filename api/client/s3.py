@@ -63,7 +63,7 @@ class S3Client(Client):
         response = super().call(method, path, **options)
         if method in ("GET", "HEAD") and _is_transformed_object(response.headers):
             self.close()
-            accepting = {"headers": (options.get("headers") or {}) | {"accept-encoding": "gzip"}}
+            accepting: dict[str, Any] = {"headers": (options.get("headers") or {}) | {"accept-encoding": "gzip"}}
             response = super().call(method, path, **options | accepting)
             if "Content-Encoding" in response.headers and _is_transformed_object(response.headers):
                 self.close()

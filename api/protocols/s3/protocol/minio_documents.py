@@ -23,8 +23,6 @@ _IGNORED_LISTING_ELEMENTS = frozenset({"Owner", "StorageClass", "LastModified", 
 """The elements of a listing entry that DeleteObjects ignores. Scripts pass listing entries unchanged to DeleteObjects,
 where these elements have no meaning."""
 
-_EMPTY_IF_MISSING = {"Tagging": "TagSet", "Tag": "Value"}
-
 
 def parse_xml_like_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.Node:
     """Parse an XML document as leniently as MinIO, and normalize it. Whitespace may precede the declaration, and the
@@ -49,7 +47,9 @@ def _normalize_element(node: xml.Node) -> None:
         node.name, node.text = "MfaDelete", node.text or "Disabled"
     elif node.name == "Object":
         node.children = [child for child in node.children if child.name not in _IGNORED_LISTING_ELEMENTS]
-    elif (needed := _EMPTY_IF_MISSING.get(node.name)) and node.find(needed) is None:
-        node.children.append(xml.Node(needed))
+    elif node.name == "Tagging" and node.find("TagSet") is None:
+        node.children.append(xml.Node("TagSet"))
+    elif node.name == "Tag" and node.children and node.find("Value") is None:
+        node.children.append(xml.Node("Value"))
     for child in node.children:
         _normalize_element(child)

@@ -68,11 +68,12 @@ async def put_rule(root, parts):
     return code(await root("PUT", "/box?lifecycle", body, {"content-md5": md5(body)}))
 
 
-async def test_an_empty_part_of_a_lifecycle_rule_is_not_set_and_never_widens_it():
+@pytest.mark.parametrize("like_minio", [False, True])
+async def test_an_empty_part_of_a_lifecycle_rule_is_not_set_and_never_widens_it(like_minio):
     folder, tag = "<Prefix>tmp/</Prefix>", "<Tag><Key>k</Key><Value></Value></Tag>"
     expiry = "<Expiration><Days>3</Days></Expiration>"
     empty_actions = "<Transition/><NoncurrentVersionExpiration/><AbortIncompleteMultipartUpload/>"
-    async with box(like_minio=False) as root:
+    async with box(like_minio=like_minio) as root:
         for given, stored in (
             (f"<Filter><And/>{folder}<Tag/></Filter>{empty_actions}", f"<Filter>{folder}</Filter>"),
             (f"<Filter><And><Prefix/><Tag/></And>{folder}</Filter>", f"<Filter>{folder}</Filter>"),
