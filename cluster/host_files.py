@@ -46,6 +46,9 @@ CHOICES_FILE = "choices.json"
 STANDBY_FILE = "standby.secret"
 """The file that marks a server as a standby (`cluster.local.standby`)."""
 
+LOST_CHANGES_FILE = "lost-changes.json"
+"""The file with the changes of access rules that a forced promotion has lost (`cluster.local.lost_changes`)."""
+
 COPIED_FILE = "copied"
 """The file that marks a server as a copy (`cluster.local.copied`)."""
 
@@ -97,6 +100,7 @@ HOST_FILES = (
     HostFile("restoring"),
     HostFile(COPIED_FILE, is_set_aside=True),
     HostFile(STANDBY_FILE, is_needed=True),
+    HostFile(LOST_CHANGES_FILE, is_needed=True),
     HostFile("joining.json", is_wrapped=True),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(VARIABLE_EFFECTS_FILE, is_wrapped=True),

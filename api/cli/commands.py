@@ -76,6 +76,7 @@ _STANDBY = {
     "skip": ".standby:skip",
     "drill": ".standby:drill",
     "promote": ".standby:promote",
+    "lost": ".standby:lost",
 }
 _BACKUP = {
     "list": ".metadata.backup:show",

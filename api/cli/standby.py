@@ -3,6 +3,7 @@
 import shlex
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote, urlsplit
@@ -38,12 +39,16 @@ from api.operator.schema import (
 from api.operator.standby.protocol import parse_standby_token
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.local.lost_changes import confirm_lost_changes, read_lost_changes
 from cluster.local.standby import RESTARTING_PID_FILE, read_standby_record
 from cluster.ports import is_loopback
 from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
+lazy from api.host.admin.check import run_check
 lazy from api.host.standby.drill import run_drill
+lazy from api.operator.admin.check.text import object_display_name
+lazy from api.operator.admin.schema import CheckRequest
 
 _UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
 RESTART_TIMEOUT_S = 300.0
@@ -105,7 +110,7 @@ def _standby_row(one: StandbyFacts) -> tuple[str, ...]:
     return (
         one.name,
         one.state,
-        "-" if one.lag_s is None else human_seconds(one.lag_s),
+        "unknown" if one.lag_s is None else human_seconds(one.lag_s),
         "-" if one.lag_bytes is None else human_bytes(one.lag_bytes),
         f"{human_bytes(one.bytes_per_s)}/s" if one.bytes_per_s else "none",
     )
@@ -208,6 +213,22 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
     if _is_fence_pending(home):
         print_message(_UNFENCED_WARNING)
     print_message(f"point the clients to it. Background work is paused until you run: {resume}")
+    if found.damage:
+        _print_missing_objects(home, print_message if as_json else click.echo)
+
+
+def _print_missing_objects(directory: str, print_line: Callable[[str], object]) -> None:
+    print_message("looking for objects that lack content; `trilith check` repeats this")
+    try:
+        report = run_check(load_cluster_config(directory), CheckRequest(restart=True)).report
+    except TrilithError as error:  # the promotion has succeeded
+        print_message(escape_for_terminal(f"the check has failed: {error.message}"))
+        return
+    print_line(f"{plural(report.objects_lost, 'object lacks', 'objects lack')} content")
+    for one in (one for one in report.objects if one.lost):
+        print_line(f"  {object_display_name(one)}")
+    if report.objects_lost:
+        print_message("`trilith check --delete-lost` deletes them")
 
 
 def _run_promotion(directory: str, found: Promotion, *, force: bool) -> Promotion:
@@ -262,8 +283,8 @@ def _print_promoted_state(found: Promotion) -> None:
             f"it knows of {plural(found.unapplied, 'later change')}:",
             *(f"  {one}" for one in found.unapplied_names),
         ]
-    if found.problem not in ("", found.damage):
-        lines.append(f"it has a problem: {found.problem}")
+    if problem := found.problem.removeprefix(found.damage).removeprefix("; "):
+        lines.append(f"it has a problem: {problem}")
     for line in (*lines, *[f"warning: the standby is incomplete: {found.damage}"] * bool(found.damage)):
         click.echo(escape_for_terminal(line))
 
@@ -289,6 +310,31 @@ def _wait_until_primary(directory: str) -> None:
     if role == "replaced":
         raise Refused("NotAStandby", "another site has replaced this one; make this site its standby first")
     raise Unavailable("NotReady", "the server is not ready yet; see its output. Its start finishes the promotion")
+
+
+@click.command()
+@plan_option
+@yes_option
+@dir_option("the promoted standby")
+@json_option
+def lost(plan: bool, yes: bool, directory: str | None, as_json: bool) -> None:
+    """List the changes to users, keys and policies that a forced promotion has lost.
+
+    Repeat them at this site, and then confirm that. The status reports them until then.
+    """
+    config = load_cluster_config(directory)
+    changes = read_lost_changes(config.base).pending
+    if as_json:
+        print_json({"changes": [one.text for one in changes]})
+    elif changes:
+        click.echo("\n".join(escape_for_terminal(one.text) for one in changes))
+    else:
+        print_message("this site knows of no lost changes to users, keys or policies")
+    if changes and not plan:
+        if not yes:
+            print_message("continue once you have repeated these changes; the status then no longer reports them")
+            confirm()
+        confirm_lost_changes(config.base, changes)
 
 
 @click.command()

@@ -577,6 +577,7 @@ class StandbyFacts(msgspec.Struct):
 
     * `state` is `current`, `behind`, `copying`, `incomplete`, `failing`, `silent`, `connecting`, `new` or `promoted`.
     * The standby has all changes up to `complete_until`, which was `lag_s` ago. Both are null during its first copy.
+      After a start, `lag_s` is null until the lag has been measured.
     * `lag_bytes` is what it knows it has yet to fetch. A `bytes_per_s` of 0 means no limit.
     * Only the standby itself reports its `primary`, and the `received_bytes` since its start.
     * `is_plain` means that the link crosses the network without encryption.
@@ -634,8 +635,8 @@ class Promotion(msgspec.Struct):
     """The state of a promotion.
 
     `has_fenced` means that the old primary has stopped serving, and `is_lossless` that the standby has also applied all
-    its changes. `unapplied` counts the changes that the standby has received but not applied. `damage` says why content
-    may be missing.
+    its changes. `unapplied` counts the changes that the standby has received but not applied. A forced promotion names
+    them all, beginning with those to users, keys and policies. `damage` says why content may be missing.
     """
 
     is_done: bool

@@ -30,7 +30,8 @@ class StandbyReport(msgspec.Struct, frozen=True, array_like=True):
     """The state of a standby.
 
     * It needs the log after the entry `index`, and the chunks that were referenced at `revision` or later.
-    * It has all changes up to `complete_ms` on the primary's clock. That is 0 until its first copy is complete.
+    * It has all changes up to the date `complete_ms` of the primary's wall clock. That is 0 until its first copy is
+      complete.
     * `behind_bytes` is the size of the content and metadata that it knows to be missing.
     * `level` is the highest feature level that its release supports.
     """
@@ -43,6 +44,14 @@ class StandbyReport(msgspec.Struct, frozen=True, array_like=True):
     missing_chunks: int = 0
     problem: str = ""
     level: int = STANDBY_LEVEL
+
+
+class StandbyLag(msgspec.Struct, frozen=True, array_like=True):
+    """The age of a standby's state on its monotonic clock. Unless it `is_known`, `seconds` is the time since the
+    standby's start."""
+
+    seconds: float
+    is_known: bool
 
 
 class Standby(msgspec.Struct, frozen=True, array_like=True):
@@ -88,13 +97,15 @@ class Predecessor(msgspec.Struct, frozen=True, array_like=True):
 class LogRequest(msgspec.Struct, frozen=True, array_like=True):
     """A standby's request for up to `bytes_max` of the committed entries that follow the entry `after`.
 
-    The API process sets `is_plain` if the request has crossed the network without encryption.
+    The API process sets `is_plain` if the request has crossed the network without encryption. A standby of version
+    0.5.0 sends no `lag`.
     """
 
     report: StandbyReport
     after: Landmark
     bytes_max: int
     is_plain: bool = False
+    lag: StandbyLag | None = None
 
 
 class LogPage(msgspec.Struct, frozen=True, array_like=True):
@@ -128,6 +139,7 @@ class StandbyContacts(msgspec.Struct, frozen=True, array_like=True):
     leading_s: float
     reports: dict[str, tuple[float, StandbyReport]]
     plain: tuple[str, ...] = ()
+    lags: dict[str, StandbyLag | None] = {}
 
 
 def holding_reports(standbys: tuple[Standby, ...], state_time_ms: int) -> list[StandbyReport]:

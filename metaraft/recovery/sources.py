@@ -7,7 +7,7 @@ member contributes its entire journal, because entries beyond its commit index m
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,14 +17,12 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from cluster.disk import DISK_FULL_ERRNOS, ReadOnlyDisk
-from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError
 from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_packed_host_settings
 from metaraft.journal.records import HEADER_BYTES, SegmentHeader, decode_header
 from metaraft.journal.segments import JournalOwner, read_journal_owner, replay_segments
 from metaraft.mirror.reader import Mirror, find_mirrors
-from metaraft.protocol.commands import chunks, disks, edges, node_keys, standbys, steward
-from metaraft.protocol.envelope import Batch, Envelope
-from metaraft.protocol.iam.commands import ReportKeyUse
+from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
@@ -44,6 +42,7 @@ from metaraft.rebuild.logs import (
     join_spans_into_continuous_log,
 )
 from metaraft.rebuild.routes import find_longest_replayable_range
+from metaraft.recovery.changes import ChangeLister
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, open_file_read_only, translate_lmdb_errors
 from metaraft.rows.lookups import all_disks, read_cluster_state
 from metaraft.rows.schema import Space, space_key
@@ -53,26 +52,9 @@ from metaraft.state.machine import UnknownMeaning, read_membership
 from metaraft.storage.inspect import read_database_identity, read_fingerprints_including_last_applied, verify_all_rows
 from metaraft.storage.quarantine import raise_if_quarantined
 
-_BACKGROUND_COMMANDS = (
-    chunks.AddHolders,
-    disks.RegisterDisk,
-    edges.ReportEdge,
-    standbys.ReportStandby,
-    node_keys.SetHostState,
-    node_keys.SetRegistry,
-    node_keys.SetSharedFiles,
-    ReportKeyUse,
-    steward.AcquireLease,
-    steward.RenewShare,
-    steward.Touch,
-)
-"""The background commands that even an idle cluster commits, in addition to its steward's commands. They are not
-reported as changes."""
-
 _NAMES_MAX = 10
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
-_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
@@ -170,17 +152,17 @@ class MetadataSource:
         except (Corrupt, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def summarize_changes_after_position(self, position: LogPosition, *, is_fenced: bool = False) -> ChangeSummary:
+    def summarize_changes_after_position(self, position: LogPosition) -> ChangeSummary:
         """Summarize the commands of clients and operators in the log after `position`."""
         number, names = 0, list[str]()
-        for name in describe_changes(self.entries(position), is_fenced=is_fenced):
-            number, names = number + 1, [*names, name][:_NAMES_MAX]
+        for change in ChangeLister().list(self.entries(position)):
+            number, names = number + 1, [*names, change.text][:_NAMES_MAX]
+        return ChangeSummary(number, names, self.has_log_after(position))
+
+    def has_log_after(self, position: LogPosition) -> bool:
+        """Return whether the log has all entries after `position`."""
         first = min((LogPosition(one.term, one.first) for one in self.log.spans), default=self.end)
-        return ChangeSummary(
-            number,
-            names,
-            first <= position or join_spans_into_continuous_log(self.log.spans, position, self.end) is not None,
-        )
+        return first <= position or join_spans_into_continuous_log(self.log.spans, position, self.end) is not None
 
 
 class _DatabaseSummary(msgspec.Struct):
@@ -312,40 +294,6 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
             read_fingerprints_including_last_applied(rows, stored),
             bool(read_cluster_state(rows).fenced_by),
         )
-
-
-def describe_changes(entries: Iterable[Entry], *, is_fenced: bool = False) -> Iterator[str]:
-    """Describe each command of a client or an operator by its type, and by what it changes.
-
-    Commands that a fenced cluster has refused are omitted. `is_fenced` is the state before the first entry.
-    """
-    given_up: dict[str, int] = {}
-    for envelope in (
-        each for one in entries if is_command_batch(one.data) for each in _decode_batch(one.data).envelopes
-    ):
-        try:
-            command = _decode_envelope(envelope).command
-        except UNDECODABLE:
-            yield "an unknown command of a later Trilith release"
-            continue
-        if isinstance(command, standbys.FenceCluster):
-            is_fenced |= not 0 < command.handover <= given_up.get(command.name, 0)
-        elif isinstance(command, standbys.LiftFence):
-            is_fenced, given_up[command.name] = False, max(command.handover, given_up.get(command.name, 0))
-        elif isinstance(command, standbys.RemoveStandby) and command.unfences:
-            is_fenced = False
-        elif not (is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0))):
-            yield f"{type(command).__name__} {_describe_subject(command)}".rstrip()
-
-
-def _describe_subject(command: object) -> str:
-    """Return the bucket and the key that a command changes, or else the names of its users, groups and the like."""
-    if path := [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]:
-        return "/".join(path)
-    fields = [getattr(command, name, "") for name in ("entity", "user", "group", "role", "name", "access_key")]
-    fields.append(getattr(getattr(command, "key", None), "user", ""))
-    names = (one if isinstance(one, str) else getattr(one, "name", "") for one in fields)
-    return " ".join(dict.fromkeys(filter(None, names)))
 
 
 def run_catching_damage[T](function: Callable[[], T], result: type[T]) -> T | str:

@@ -81,7 +81,8 @@ class StandbyServer:
         reports = {names[digest]: (now - at, last.report) for digest, (at, last) in self._reports.items()}
         plain = tuple(names[digest] for digest, (_, last) in self._reports.items() if last.is_plain)
         leading_s = 0.0 if self._leading_since is None else now - self._leading_since
-        return encode(StandbyContacts(leading_s, reports, plain))
+        lags = {names[digest]: last.lag for digest, (_, last) in self._reports.items()}
+        return encode(StandbyContacts(leading_s, reports, plain, lags))
 
     async def handle_relayed_call(self, request: Request) -> bytes:
         """Handle STANDBY. Raises Unavailable (NotThereYet) if this member's database lacks the credential."""

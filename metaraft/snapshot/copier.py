@@ -66,6 +66,7 @@ class DatabaseCopier:
     def __init__(self, store: Store, limits: Limits, slowdown: Callable[[], int] = lambda: 1) -> None:
         self.store = store
         self.copies: list[DatabaseCopy] = []
+        self.limits = limits
         self._bytes_per_s = limits.snapshot_bytes_per_s
         self._slowdown = slowdown
         self._allowed_at = 0.0  # the time from which the rate limit allows the next step of a database copy

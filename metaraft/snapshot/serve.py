@@ -7,7 +7,7 @@
 * A standby gets the bytes of a file, so its snapshot is first written to the sender's drive. Its handler authenticates
   it, and passes a `slot` that no member has.
 * A snapshot is discarded when its requester has received it, refuses it, or sends no request for
-  `NO_PROGRESS_TIMEOUT_S`.
+  `NO_PROGRESS_TIMEOUT_S`. A standby may resume for `FILE_KEPT_S`, unless the drive runs low on space.
 """
 
 import os
@@ -18,6 +18,7 @@ from pathlib import Path
 
 import trio
 
+from cluster.disk import total_and_free_bytes
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -37,6 +38,9 @@ its open descriptor."""
 
 RETRY_S = 10.0
 """How long to wait before another attempt after a snapshot could not be created."""
+
+FILE_KEPT_S = 86_400.0
+"""How long the snapshot of a standby is kept after its last request."""
 
 PIECE_BYTES_MAX = MIB
 """The most bytes of a snapshot that one request can read. This is also the size of a batch of rows."""
@@ -60,9 +64,14 @@ class _SnapshotTransfer:
         self.failure: Unavailable | None = None
         self.scope = trio.CancelScope()
         self.is_read = False
+        self.requested_at = trio.current_time()
         self._pieces: dict[int, bytes] = {}  # keyed by the piece's number
         self._made = self._requested = 0  # number of pieces produced, and number of the piece requested last
         self._changed = trio.Event()
+
+    def record_request(self) -> None:
+        self.requested_at = trio.current_time()
+        self.scope.relative_deadline = NO_PROGRESS_TIMEOUT_S if self.file is None or not self.offer else FILE_KEPT_S
 
     def notify_waiters(self) -> None:
         self._changed.set()
@@ -152,7 +161,7 @@ class SnapshotServer:
                 raise Unavailable("CopyNotNeeded", message, retry_after_s=1.0)
             transfer = self._transfers[slot] = _SnapshotTransfer(in_batches=wanted.takes_batches)
             self._nursery.start_soon(self._run_transfer, transfer)
-        transfer.scope.relative_deadline = NO_PROGRESS_TIMEOUT_S
+        transfer.record_request()
         await transfer.wait_until(lambda: transfer.offer or not transfer.in_batches)
         if transfer.offer is None:
             raise Unavailable("CopyUnderWay", "the snapshot is still being created", retry_after_s=1.0)
@@ -170,7 +179,7 @@ class SnapshotServer:
             raise Refused(
                 _BAD_REQUEST, f"cannot read {piece.length} bytes at offset {piece.offset} of a snapshot of {size} bytes"
             )
-        transfer.scope.relative_deadline = NO_PROGRESS_TIMEOUT_S
+        transfer.record_request()
         if not piece.length:
             return b""
         if transfer.in_batches:
@@ -242,13 +251,24 @@ class SnapshotServer:
                     with trio.CancelScope(shield=True):
                         await in_thread(self._remove_file)
             transfer.offer = offer
-            await trio.sleep_forever()
+            transfer.record_request()
+            await self._wait_until_space_is_needed(transfer)
         finally:
             descriptor, transfer.file = transfer.file, None
             if descriptor is not None:
                 # Closes the snapshot file in a thread, because freeing gigabytes of disk space takes seconds.
                 with trio.CancelScope(shield=True):
                     await in_thread(os.close, descriptor)
+
+    async def _wait_until_space_is_needed(self, transfer: _SnapshotTransfer) -> None:
+        """Wait until the drive is nearly full, and the transfer has been interrupted."""
+        while True:
+            await trio.sleep(NO_PROGRESS_TIMEOUT_S)
+            is_idle = trio.current_time() >= transfer.requested_at + NO_PROGRESS_TIMEOUT_S
+            if is_idle and self._copier.limits.is_disk_nearly_full(
+                *await in_thread(total_and_free_bytes, self._member)
+            ):
+                return
 
     @contextmanager
     def _begin_and_log_database_copy(self) -> Iterator[DatabaseCopy]:

@@ -239,6 +239,7 @@ def _metadata_verification_lines(facts: StatusFacts) -> Iterator[str]:
 def _standby_status_lines(facts: StatusFacts) -> Iterator[str]:
     for one in facts.standbys or ():
         lag = "" if one.lag_s is None else f", lag {human_seconds(one.lag_s)} and {human_bytes(one.lag_bytes or 0)}"
+        lag = lag or ", lag unknown" * bool(one.complete_until)
         yield escape_for_terminal(
             f"standby {one.name}{one.primary and ' (this server) of '}{one.primary}: {one.state}{lag}"
         )

@@ -3,7 +3,7 @@
 A standby is a new server with one member and no buckets. If the folders belong to a replaced primary or to an earlier
 standby, the new server takes over their disks:
 
-1. The primary confirms the token, and the changes that only the folders have are counted. Nothing has changed yet.
+1. The primary confirms the token, and the changes that only the folders have are listed. Nothing has changed yet.
 2. Each folder's disk moves to `REUSED_FOLDER`, and its other files of the cluster to `SET_ASIDE`.
 3. The server is created, and its empty disks are replaced by the old ones.
 
@@ -20,12 +20,12 @@ from pathlib import Path
 
 import trio
 
-from api.client.progress import escape_for_terminal
 from api.client.terminal import print_message
 from api.host.first_start import options_for_plan
 from api.host.folders.folder_set import FolderSet, require_write_permission
 from api.host.folders.unmounted import refuse_unmounted_drives
 from api.host.spec import HostSpec
+from api.host.standby.unreplicated import report_unreplicated_changes
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import Hello, PrimaryIdentity
 from api.operator.standby.replica import ReplicaFiles
@@ -60,13 +60,8 @@ from cluster.master_key import MINIO_VARIABLE, supplied_master_key
 from cluster.mirror_folders import MIRRORS
 from cluster.planner.model import Choices, Drive
 from cluster.planner.plan import plan_first_start
-from cluster.text import plural
-from metaraft.protocol.standbys import Predecessor
-from metaraft.rebuild.logs import LogPosition
-from metaraft.recovery.sources import MetadataSource, find_metadata_sources
+from metaraft.recovery.sources import find_metadata_sources
 from metaraft.rows.lmdb import DATA_FILE
-
-_UNKNOWN = "so it is not known which changes only this site has"
 
 
 def prepare_standby_folders(
@@ -100,7 +95,7 @@ def prepare_standby_folders(
         if not any((one / REUSED_FOLDER).exists() for one in folders):
             if not discard_newer and _is_intact_standby_of(folders, primary):
                 return lambda opened: _replace_credential(opened, record)
-            _require_disposable(folders, primary, choices, discard_newer=discard_newer)
+            _require_disposable(folders, token, primary, choices, discard_newer=discard_newer)
         for one in folders:
             _make_folder(one / REUSED_FOLDER)
         if not (first / REUSED_FOLDER / "emptied").exists():
@@ -143,7 +138,7 @@ def _find_disks(folder: Path) -> dict[Path, str]:
 
 
 def _require_disposable(
-    folders: Sequence[Path], primary: PrimaryIdentity, choices: Choices, *, discard_newer: bool
+    folders: Sequence[Path], token: str, primary: PrimaryIdentity, choices: Choices, *, discard_newer: bool
 ) -> None:
     """Check that a standby may replace what the folders contain, and print the changes that this discards."""
     sources = [one for folder in folders for one in find_metadata_sources(folder) if one.cluster_id]
@@ -161,10 +156,8 @@ def _require_disposable(
             "ClusterExists",
             "these folders have a cluster that the token's primary has not replaced; give the standby empty folders",
         )
-    elif sources:
-        loss = _describe_unreplicated_changes(max(sources, key=lambda one: one.end), before)
     else:
-        loss = f"these folders have no metadata, {_UNKNOWN}"
+        loss = report_unreplicated_changes(folders, sources, before, token)
     if loss and not discard_newer:
         print_message(loss)
         raise Refused(
@@ -174,24 +167,6 @@ def _require_disposable(
         )
     if loss:
         print_message(f"{loss}\nthat data is discarded")
-
-
-def _describe_unreplicated_changes(source: MetadataSource, before: Predecessor) -> str:
-    """Describe the changes of the old primary that its promoted standby lacks. Return the empty string only if it is
-    certain that there are none."""
-    position = LogPosition(before.term, before.index)
-    if source.has_forked_from(MetadataSource("backup", Path(), landmarks=before.landmarks)):
-        return f"these folders have run on their own from an older state, {_UNKNOWN}"
-    if source.end < position and not before.was_fenced:
-        return f"these folders lack the last changes of their cluster, {_UNKNOWN}"
-    found = source.summarize_changes_after_position(position, is_fenced=before.was_fenced)
-    if not (found.is_complete or source.is_fenced):  # the end of a fence may be among the compacted entries
-        found = source.summarize_changes_after_position(position)
-    if not found.number:
-        is_certain = found.is_complete or (before.was_fenced and source.is_fenced)
-        return "" if is_certain else f"these folders lack a part of their log, {_UNKNOWN}"
-    count = f"{'at least ' * (not found.is_complete)}{plural(found.number, 'change')}"
-    return "\n  ".join([f"only this site has {count}:", *map(escape_for_terminal, found.names)])
 
 
 def _make_folder(folder: Path) -> None:

@@ -16,6 +16,7 @@ from cluster.disk import write_file
 from cluster.errors import Corrupt, Unavailable
 from cluster.host_files import CHOICES_FILE
 from cluster.identity import write_cluster_keys
+from cluster.local.lost_changes import begin_lost_changes
 from cluster.local.public import add_certificate_names, has_own_client_facing_ca
 from cluster.local.server_layout import default_redundancy
 from cluster.local.settings import SHARED_SETTINGS
@@ -34,6 +35,7 @@ def finish_promotion(folders: FolderSet, record: StandbyRecord) -> None:
     files = ReplicaFiles(config)
     progress = files.read_progress()
     config = adopt_primary_setup(config, files, progress)
+    begin_lost_changes(config, progress.unapplied)
     promote_replica(files.current, config, progress.disks)
     for stage in ("promoting", "promoted"):  # the keys must be on the drives before the stage says so
         write_standby_record(folders.base, replace(record, stage=stage))

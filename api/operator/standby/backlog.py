@@ -1,4 +1,4 @@
-"""The log entries that a standby has received but not applied, and the time up to which it is complete. Does no I/O."""
+"""The log entries that a standby has received but not applied. Does no I/O."""
 
 from collections import deque
 from itertools import islice
@@ -11,6 +11,7 @@ from metaraft.protocol.commands.uploads import PutPart
 from metaraft.raft.history import Landmark, fingerprint_log_entry
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_command_batch
+from metaraft.recovery.changes import affects_access
 from metaraft.state.machine import decode_batch
 
 LOG_BYTES_MAX = 16 * MIB
@@ -28,17 +29,15 @@ class _Waiting(NamedTuple):
 class Backlog:
     """The entries up to `last` that follow a database.
 
-    `changes` counts the entries that are not routine. `complete_ms` is the latest time of the primary for which the
-    database is known to have all changes, or 0.
+    `changes` counts the entries that are not routine.
     """
 
     def __init__(self, last: Landmark) -> None:
         self.last = last
-        self.log_bytes = self.size = self.changes = self.complete_ms = 0
+        self.log_bytes = self.size = self.changes = 0
         self.is_cut_off = False
         """Whether the primary has compacted the entries after `last`."""
         self._waiting = deque[_Waiting]()
-        self._heads = deque[tuple[int, int]](maxlen=1000)
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -56,9 +55,10 @@ class Backlog:
         """The index up to which the database lacks only routine entries."""
         return self._waiting[0].entry.index - 1 if self.changes else self.last.entry
 
-    def add(self, entries: list[Entry], head: int, now_ms: int) -> None:
-        """Append entries, and record that the log ended at `head` at a time. Raises UnknownMeaning for a later
+    def add(self, entries: list[Entry]) -> list[Entry]:
+        """Append entries, and return those that change users, keys or policies. Raises UnknownMeaning for a later
         release's."""
+        with_access = []
         for entry in entries:
             commands = (
                 [one.command for one in decode_batch(entry.data).envelopes] if is_command_batch(entry.data) else []
@@ -70,8 +70,8 @@ class Backlog:
             self._waiting.append(waiting := _Waiting(entry, is_change * (len(entry.data) + uploaded), is_change))
             self._count(waiting, 1)
             self.last = fingerprint_log_entry(entry)
-        self._heads.append((head, now_ms))
-        self.remove(0)
+            with_access += [entry] * any(map(affects_access, commands))
+        return with_access
 
     def next_batch(self) -> list[Entry]:
         """Return the oldest entries. A large upload begins a batch, so that earlier changes do not wait for it."""
@@ -87,8 +87,6 @@ class Backlog:
         """Remove the oldest entries, which the database has applied."""
         for _ in range(count):
             self._count(self._waiting.popleft(), -1)
-        while self._heads and self._heads[0][0] <= self.complete_index:
-            self.complete_ms = self._heads.popleft()[1]
 
     def _count(self, one: _Waiting, sign: int) -> None:
         self.log_bytes += sign * len(one.entry.data)

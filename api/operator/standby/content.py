@@ -8,7 +8,7 @@
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import batched
+from itertools import batched, compress
 
 import trio
 from msgspec.structs import replace
@@ -106,12 +106,24 @@ class StandbyContent:
                 found[one.chunk_id] = bytes(data)
         return found
 
-    async def delete(self, ids: Sequence[bytes], nodes: Sequence[ChunkClient] | None = None) -> None:
-        """Delete files, by default from all disks. The next audit deletes those for which this fails."""
+    async def list_files(self, cursor: bytes) -> tuple[list[bytes], bytes | None]:
+        """Return the ids of the next files on the responding disks, and the cursor of the following page, if any."""
+        nodes = self._admin.nodes.responding_daemons()
+        pages = [await one.list(cursor, PAGE_CHUNKS, deadline=disk_deadline(self._admin)) for one in nodes]
+        following = min((ids[-1] for ids, more in pages if more), default=None)
+        return sorted({one for ids, _ in pages for one in ids if following is None or one <= following}), following
+
+    async def delete(self, ids: Sequence[bytes], nodes: Sequence[ChunkClient] | None = None) -> int:
+        """Delete files, by default from all disks. Return how many are gone from all of those. The next audit deletes
+        the others."""
+        kept = set[bytes]()
         for node in self._admin.nodes.responding_daemons() if nodes is None else nodes:
+            left = {*ids}
             with suppress(TrilithError):
                 for some in batched(ids, PAGE_CHUNKS, strict=False):
-                    await node.delete(some, self.seen, deadline=disk_deadline(self._admin))
+                    left -= {*compress(some, await node.delete(some, self.seen, deadline=disk_deadline(self._admin)))}
+            kept |= left
+        return len(ids) - len(kept)
 
 
 async def locate_on_own_disks(

@@ -10,7 +10,7 @@ from api.runtime.http.timestamps import iso_time_in_seconds
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.standbys import ListStandbys
-from metaraft.protocol.standbys import StandbyContacts, StandbyReport
+from metaraft.protocol.standbys import StandbyContacts, StandbyLag, StandbyReport
 
 SILENT_S = 30.0
 
@@ -23,7 +23,7 @@ async def read_standbys(meta: MetaCalls[MetaClient], fenced_by: str = "") -> lis
 
     Raises the errors of the metadata client.
     """
-    found, now_ms = await meta.read(ListStandbys()), int(1000 * time.time())
+    found = await meta.read(ListStandbys())
     has_enrolled = any(one.recipient for one in found.standbys)
     contacts = await read_standby_contacts(meta) if has_enrolled else StandbyContacts(0, {})
     described = []
@@ -33,31 +33,42 @@ async def read_standbys(meta: MetaCalls[MetaClient], fenced_by: str = "") -> lis
         if one.name == fenced_by:
             described.append(StandbyFacts(one.name, "promoted", one.bytes_per_s))
         else:
-            facts = describe_standby(one.name, report, age_s, now_ms, one.bytes_per_s)
+            facts = describe_standby(one.name, report, age_s, _current_lag(contacts, one.name), one.bytes_per_s)
             described.append(replace(facts, is_plain=one.name in contacts.plain))
     return described
 
 
+def _current_lag(contacts: StandbyContacts, name: str) -> StandbyLag:
+    if name not in contacts.reports:
+        return StandbyLag(contacts.leading_s, is_known=False)
+    age_s, report = contacts.reports[name]
+    if lag := contacts.lags.get(name):
+        return replace(lag, seconds=lag.seconds + age_s)
+    # Version 0.5.0 reports only a date. A date that is far ahead shows that a clock was wrong.
+    seconds = time.time() - report.complete_ms / 1000
+    return StandbyLag(abs(seconds), is_known=seconds > -BEHIND_S)
+
+
 def describe_standby(
-    name: str, report: StandbyReport | None, silent_s: float | None, now_ms: int, bytes_per_s: int
+    name: str, report: StandbyReport | None, silent_s: float | None, lag: StandbyLag, bytes_per_s: int
 ) -> StandbyFacts:
     """Describe a standby. `silent_s` is the time since its last call, or None if this site has only just started."""
     if report is None:
         return StandbyFacts(name, "new", bytes_per_s)
-    lag_s = max(0, now_ms - report.complete_ms) / 1000 if report.complete_ms else None
     states = (
         ("silent", (silent_s or 0) >= SILENT_S),
         ("failing", report.problem),
         ("connecting", silent_s is None),
         ("incomplete", report.missing_chunks),
         ("copying", report.is_copying),
-        ("behind", lag_s is None or lag_s >= BEHIND_S),
+        ("behind", lag.seconds >= BEHIND_S),
+        ("connecting", not lag.is_known),
     )
     return StandbyFacts(
         name,
         next((state for state, applies in states if applies), "current"),
         bytes_per_s,
-        lag_s=lag_s,
+        lag_s=round(lag.seconds, 3) if lag.is_known and report.complete_ms else None,
         lag_bytes=report.behind_bytes,
         complete_until=iso_time_in_seconds(report.complete_ms) if report.complete_ms else None,
         missing_chunks=report.missing_chunks,

@@ -5,13 +5,15 @@ from msgspec.structs import replace
 
 from api.operator.process import ApiProcessState, PendingFence
 from api.operator.standby.link import PrimaryLink
-from api.operator.standby.protocol import Fence
+from api.operator.standby.lost import collect_lost_changes
+from api.operator.standby.protocol import Fence, FenceResponse
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.idle import is_avoiding_drive_access
 from cluster.local.standby import StandbyRecord, read_standby_record, store_standby_record
 from cluster.log import get_logger
 from cluster.tasks import in_thread
+from metaraft.protocol.client import MetaClient
 
 RETRY_S = 2.0
 
@@ -23,14 +25,16 @@ _REFUSALS = {
 _log = get_logger("standby")
 
 
-async def fence_old_primary(config: Config, record: StandbyRecord, link: PrimaryLink, process: ApiProcessState) -> None:
+async def fence_old_primary(
+    config: Config, meta: MetaClient, record: StandbyRecord, link: PrimaryLink, process: ApiProcessState
+) -> None:
     """Call the old primary until it is fenced, it has become a standby, or an operator ends the calls."""
     unreachable = "this site cannot reach it"
     cause = "" if record.may_have_fenced else unreachable
     while record.stage == "promoted":
         process.pending_fence = PendingFence(link.token.name, link.token.origins[0], cause)
         try:
-            if refusal := await _send_fence(link):
+            if refusal := await _send_fence(config, meta, record, link):
                 cause = refusal
                 if record.may_have_fenced:  # an operator has lifted the fence of the handover
                     await in_thread(store_standby_record, config.base, record := replace(record, may_have_fenced=False))
@@ -47,9 +51,15 @@ async def fence_old_primary(config: Config, record: StandbyRecord, link: Primary
     process.pending_fence = None
 
 
-async def _send_fence(link: PrimaryLink) -> str:
-    """Return the reason why the old primary refuses the fence, or the empty string. Raises the errors of the link."""
+async def _send_fence(config: Config, meta: MetaClient, record: StandbyRecord, link: PrimaryLink) -> str:
+    """Fence the old primary, and read the changes that only it has. Return the reason why it refuses, or the empty
+    string. Raises the errors of `collect_lost_changes`."""
     try:
+        try:  # the final fence comes last, because a load balancer then cuts the link
+            await link.call(Fence(record.handover), FenceResponse)
+        except Refused:
+            await link.call(Fence(), int)
+        await collect_lost_changes(config, meta, link)
         await link.call(Fence(), int)
     except Refused as error:
         if error.code != "NotPrimary":  # a site that has become a standby needs no fence

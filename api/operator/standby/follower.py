@@ -1,10 +1,11 @@
 """Replays the primary's log on a standby. It runs in the standby's only API process.
 
 * Entries are first executed in memory. They are committed only after their chunks are on the disks. So the current
-  database is always a state that the primary had, with all content that the primary could supply.
+  database is always a state that the primary had, with all content and keys that the primary could supply. Only a
+  full standby drops content (`api.operator.standby.space`).
 * A file is deleted only after a synced state has no row for it.
-* If the primary has dropped entries or chunks that the standby needs, a new copy of the database is filled beside the
-  current one. Nothing is deleted meanwhile, and a restart continues at the last saved page of chunks.
+* If the primary has dropped entries, chunks or keys that the standby needs, a new copy of the database is filled beside
+  the current one. A restart continues at the last saved page of chunks.
 * If the primary has gone back in its history, the standby keeps its newer state, and reports a problem.
 * While the drives sleep, routine entries wait in memory.
 """
@@ -24,23 +25,28 @@ from api.operator.admin.action import Admin
 from api.operator.standby.backlog import LOG_BYTES_MAX, Backlog
 from api.operator.standby.content import StandbyContent, disk_deadline
 from api.operator.standby.download import download_database
+from api.operator.standby.lag import AnsweredPoll, LagMeter, monotonic_s
 from api.operator.standby.link import PrimaryLink
+from api.operator.standby.lost import select_access_changes
 from api.operator.standby.protocol import Enroll, Poll, Polled
 from api.operator.standby.replica import (
-    PAGE_CHUNKS,
     ReplicaFiles,
     files_without_row,
     last_entry_time_ms,
+    needed_key_ids,
     page_of_chunks,
-    preview_chunk_changes,
+    preview_entries,
     referenced_chunks,
 )
+from api.operator.standby.space import SpaceReclaimer
 from api.steward.host_sync.envelope import Recipient
 from cluster.backoff import Backoff
 from cluster.config import Config
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.feature_level import LEVEL
 from cluster.idle import may_drive_spin_down, record_activity, record_drive_use, sleep_until_next_poll
+from cluster.local.lost_changes import limit_changes
 from cluster.local.standby import StandbyRecord
 from cluster.log import get_logger
 from cluster.tasks import in_thread, leaf_exceptions
@@ -53,6 +59,7 @@ from metaraft.protocol.standbys import LogRequest, StandbyReport, hash_standby_s
 from metaraft.query.frequent import bucket_usage
 from metaraft.raft.history import Landmark, histories_conflict
 from metaraft.raft.log import Entry
+from metaraft.recovery.changes import ChangeLister
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader
 from metaraft.rows.lookups import decode_bucket, read_cluster_state, rows_with_prefix
 from metaraft.rows.schema import Kind, Reader, space_key
@@ -60,7 +67,11 @@ from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import read_applied_index_row
+from metaraft.storage.inspect import (
+    read_applied_index_row,
+    read_database_identity,
+    read_fingerprints_including_last_applied,
+)
 from metaraft.storage.scrub import scrub_forever
 
 POLL_S = 1.0
@@ -82,10 +93,7 @@ _log = get_logger("standby")
 
 
 class Follower:
-    """Follows a primary. The constructor blocks.
-
-    `complete_ms` is as in `StandbyReport`.
-    """
+    """Follows a primary. The constructor blocks."""
 
     def __init__(
         self, config: Config, meta: MetaClient, nodes: Nodes, record: StandbyRecord, link: PrimaryLink
@@ -93,7 +101,8 @@ class Follower:
         self.link, self.record, self.files = link, record, ReplicaFiles(config)
         self.admin = Admin(config, meta, nodes)
         self._meta, self._timings = meta, config.timings
-        self._content = StandbyContent(self.admin, link, self._find_other_forms, self._count_stored)
+        self._content = StandbyContent(self.admin, link, self.find_own_chunks, self._count_stored)
+        self._space = SpaceReclaimer(self, self._content)
         self.progress, self._saved = self.files.read_progress(), b""
         self._saving = trio.Lock()
         self._store: Store | None = None
@@ -102,8 +111,13 @@ class Follower:
         self._wake, self._pause = trio.Event(), trio.CancelScope()
         self._fenced_by = ""
         self._hold = 0, 0  # the log index and the revision from which the primary keeps entries and chunks
-        self.complete_ms = self._clock_offset_ms = 0
-        self._copy_bytes = self._stored_bytes = self._setup_index = 0
+        self.lag = LagMeter()
+        self._filled_ms = 0  # the date of a first copy that is about to become the current database
+        self._key_ids = set[bytes]()
+        self._history: tuple[Landmark, ...] = ()  # the landmarks of the current database
+        self._answered = AnsweredPoll(0, -math.inf, 0)
+        self._copy_bytes = self._stored_bytes = 0
+        self._setup_index = math.inf  # the log index from which the database may need only the newest setup
         self._changed_at = self._repaired_at = -math.inf
         self._lost_since: float | None = None
         self.polled_at: float | None = None
@@ -114,12 +128,18 @@ class Follower:
         with suppress(TrilithError, OSError), open_snapshot(self.files.current / DATA_FILE) as txn:
             stored = read_applied_index_row(rows := LmdbReader(txn))
             self.backlog = Backlog(Landmark(stored.index, stored.term))
-            self.complete_ms = last_entry_time_ms(rows)
+            self.lag.record_entry(stored.index, last_entry_time_ms(rows))
+            self._history = _read_history(rows, self.files.current)
 
     @property
-    def now_ms(self) -> int:
-        """The current time on the primary's clock."""
-        return int(1000 * time.time()) + self._clock_offset_ms
+    def complete_ms(self) -> int:
+        """The date of the current database's state, or 0 if the first copy is not complete."""
+        return self.lag.complete_ms
+
+    @property
+    def open_index(self) -> int | None:
+        """The last applied entry of the database that is open, if any."""
+        return None if self._store is None else self._store.applied
 
     def report(self) -> StandbyReport:
         behind = max(0, self._copy_bytes + self.backlog.size - self._stored_bytes)
@@ -127,14 +147,15 @@ class Follower:
         problem, missing = self.problem(), len(self.progress.missing)
         if self._fenced_by and not problem:
             problem = "it has fenced the primary, so no site serves clients until `trilith standby promote` finishes"
-        return StandbyReport(*self._hold, self.complete_ms, behind, self.is_copying, missing, problem[:500], LEVEL)
+        complete_ms = self.complete_ms or self._filled_ms
+        return StandbyReport(*self._hold, complete_ms, behind, self.is_copying, missing, problem[:500], LEVEL)
 
     def problem(self) -> str:
         """Return the reason why the standby may not get all changes of the site that serves, or the empty string."""
         if self._fenced_by not in ("", self.link.token.name):
             advice = "start this standby with a token of the new primary, and --discard-newer"
             return f"the standby {self._fenced_by} has replaced its primary; {advice}"
-        return self.damage() or next(iter(self._errors.values()), "")
+        return "; ".join(filter(None, (self.damage(), next(iter(self._errors.values()), ""))))
 
     def poll_soon(self) -> None:
         """End the pause between two polls."""
@@ -155,6 +176,8 @@ class Follower:
                 return f"its disk {node.name} has damaged chunks, which are being fetched again"
         if not self.progress.disk_ids <= {one.disk_id for one in self.admin.nodes.responding_daemons()}:
             return "one of its disks is not available"
+        if self.progress.incomplete_until:
+            return "it has run out of space, and has dropped content that the primary has deleted"
         return "it has lost a disk, and is fetching that disk's chunks again" * self.progress.has_lost_disk
 
     async def run(self) -> None:
@@ -170,6 +193,8 @@ class Follower:
         """Stop following, and close the database."""
         self._scope.cancel()
         await self._stopped.wait()
+        with suppress(OSError):  # the saved list of unapplied changes may then be too long
+            await self.save_progress()
 
     async def _repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
         failures = 0
@@ -215,10 +240,11 @@ class Follower:
             await self._enroll()
         backlog, setups, self._pause = self.backlog, self.progress.setups, trio.CancelScope()
         bytes_max = LOG_BYTES_MAX - backlog.log_bytes if self._store else 0
-        wanted = LogRequest(self.report(), backlog.last, min(bytes_max, self.link.bytes_per_s or bytes_max))
+        bytes_max, sent_s = min(bytes_max, self.link.bytes_per_s or bytes_max), monotonic_s()
+        wanted = LogRequest(self.report(), backlog.last, bytes_max, lag=self.lag.read())
         polled = await self.link.call(Poll(wanted, setups[-1].version if setups else b""), Polled)
-        self.polled_at, self._clock_offset_ms = trio.current_time(), polled.now_ms - int(1000 * time.time())
-        own = (*(self._store.landmarks if self._store else ()), wanted.after)
+        self.polled_at = trio.current_time()
+        own = (*self._history, *(self._store.landmarks if self._store else ()), wanted.after)
         if polled.head < wanted.after.entry or histories_conflict(own, polled.page.landmarks):
             raise Refused(
                 "PrimaryForked",
@@ -228,16 +254,23 @@ class Follower:
         entries = polled.page.entries or []
         if polled.setup is not None:
             await in_thread(self.files.open_setups, [polled.setup])
-            self.progress.setups = [*(one for one in setups if one.version != polled.setup.version), polled.setup]
+            older = (one for one in self.progress.setups if one.version != polled.setup.version)
+            self.progress.setups = [*older, polled.setup]
         if polled.setup is not None or self._polled is None:
+            self._key_ids = await in_thread(self.files.key_ids, self.progress.setups)
             self._setup_index = polled.head
             await self.save_progress()
         self._polled, self.link.bytes_per_s = polled, polled.bytes_per_s
-        backlog.add(entries, polled.head, polled.now_ms)
-        backlog.is_cut_off = polled.page.entries is None
-        self._update_complete_time()
+        with_access, backlog.is_cut_off = backlog.add(entries), polled.page.entries is None
+        self._answered = AnsweredPoll(polled.head, sent_s, polled.now_ms)
+        self.lag.record_poll(self._answered)
+        if not self.is_copying:
+            self.lag.record_complete_index(self.backlog.complete_index)
         self._errors.pop("poll", None)
         self._wake.set()
+        if changes := select_access_changes(ChangeLister().list(with_access)):
+            self.progress.unapplied = limit_changes([*self.progress.unapplied, *changes])
+            await self.save_progress()
         if entries and backlog.last.entry < polled.head:
             await trio.sleep(sum(len(one.data) for one in entries) / (polled.bytes_per_s or math.inf))
         else:
@@ -255,9 +288,18 @@ class Follower:
                 await self.link.call(Enroll(hash_standby_secret(self.record.secret), public), Done, with_token=True)
             self.progress.is_enrolled = True
 
-    def _update_complete_time(self) -> None:
-        if not self.is_copying:
-            self.complete_ms = self.backlog.complete_ms or self.complete_ms
+    async def wait_for_new_poll(self) -> int:
+        """Wait until a poll that begins after this call has succeeded, and return the end of the primary's log.
+
+        Raises Unavailable (PrimaryUnreachable) if a poll fails.
+        """
+        began_s = monotonic_s()
+        while self._answered.sent_s <= began_s:
+            self.poll_soon()
+            await self._wait_for_poll()
+            if reason := self._errors.get("poll"):
+                raise Unavailable("PrimaryUnreachable", reason)
+        return self._answered.head
 
     async def _wait_for_poll(self) -> None:
         with trio.move_on_after(REPAIR_INTERVAL_S):
@@ -270,8 +312,16 @@ class Follower:
         """Copy the database if that is needed, and then follow until another copy is needed."""
         with trio.move_on_after(self._timings.connect_s):
             await self.admin.nodes.wait_for_first_status()
-        if self.is_copying:
-            await self._copy()
+        try:
+            if self.is_copying:
+                await self._copy()
+            await self._follow_until_copy_needed()
+        except* (Unavailable, OSError) as errors:
+            if any(map(_is_lack_of_space, leaf_exceptions(errors))):
+                await self._space.free_space()
+            raise
+
+    async def _follow_until_copy_needed(self) -> None:
         try:
             await self._with_database(self.files.current, self._follow)
         except* Corrupt, DiskFailed:
@@ -292,11 +342,16 @@ class Follower:
                 self._store = None
 
     async def _record_applied(self, store: Store) -> None:
-        self._hold, self._content.seen = (store.applied, store.revision), _SEEN_OFFSET + store.applied
+        self._hold, progress = (store.applied, store.revision), self.progress
+        self._content.seen = max(self._content.seen + 1, _SEEN_OFFSET + store.applied)
         self._copy_bytes = self._stored_bytes = 0
         if not self.is_copying:
-            self.backlog.complete_ms = max(self.backlog.complete_ms, await store.read(last_entry_time_ms))
-            self._update_complete_time()
+            self._history = await store.read(_read_history, store.directory)
+            self.lag.record_entry(store.applied, await store.read(last_entry_time_ms))
+            self.lag.record_complete_index(self.backlog.complete_index)
+            progress.incomplete_until *= store.applied < progress.incomplete_until
+            head = self._answered.head or math.inf  # the note that the list was cut stays until the log's end
+            progress.unapplied = tuple(one for one in progress.unapplied if (one.entry or head) > store.applied)
         self._fenced_by = (await store.read(read_cluster_state)).fenced_by
 
     async def _copy(self) -> None:
@@ -304,11 +359,10 @@ class Follower:
         while self._polled is None or "poll" in self._errors:
             await self._wait_for_poll()
         if not (files.next / DATA_FILE).exists():
-            self._hold, self._stored_bytes = (self._polled.head, self._polled.revision), 0
-            progress.filled = b"", 0
+            progress.filled, self._stored_bytes = (b"", 0), 0
             await self.save_progress()
-            await in_thread(files.remove, files.next, files.download)
-            await download_database(self.link, files.download, self._hold[0], partial(setattr, self, "_copy_bytes"))
+            await in_thread(files.remove, files.next)
+            await download_database(self.link, files.download, self._polled, self._record_download)
             await in_thread(files.download.rename, files.next)
         await self._record_own_disks()
         is_filled = False
@@ -317,23 +371,36 @@ class Follower:
         if not is_filled:
             await in_thread(files.remove, files.next)
             raise Unavailable("CopyFailed", "its new copy of the metadata is outdated or damaged, so it begins again")
+        if not self.complete_ms:  # the primary must know which standbys can be promoted
+            self._filled_ms = self._polled.now_ms
+            await self._persist(self.wait_for_new_poll)
         await self._persist(partial(in_thread, files.make_next_current))
         self.is_copying = progress.is_damaged = progress.has_lost_disk = False
         progress.row_cursor, progress.file_cursor, progress.audited_s = None, b"", time.time()
         await self.save_progress()
         _log.info("standby_copied", index=self._hold[0])
 
+    def _record_download(self, hold: tuple[int, int], left_bytes: int) -> None:
+        self._hold, self._copy_bytes = hold, left_bytes
+        self._errors.pop("replay", None)
+
     async def _fill(self, store: Store) -> bool:
-        """Fetch all content of a new database. Return False if the primary's log is too short to complete it."""
+        """Fetch all content of a new database. Return False if it cannot replace the current one, or be completed."""
+        history = await store.read(_read_history, store.directory)
+        if any(one.entry > store.applied for one in self._history) or histories_conflict(self._history, history):
+            return False  # the primary has gone back since the last poll
+        lacking, lacking_since_s, reached = set[bytes](), math.inf, self._answered
         while True:
-            if await self._fetch_remaining_pages(store):
+            if (unknown := await store.read(needed_key_ids) - self._key_ids) != lacking:
+                lacking, lacking_since_s = unknown, monotonic_s()
+            has_keys = not lacking or reached.sent_s > lacking_since_s + LOST_AFTER_S  # the primary lacks them too
+            if has_keys and await self._fetch_remaining_pages(store):
                 return True
-            # The primary has deleted some of the content. A later state does not reference it.
+            # The primary has deleted some of the content or keys. A later state does not need them.
             self.progress.filled = b"", 0
             await self._wait_for_poll()
-            assert self._polled is not None
-            head = self._polled.head
-            while store.applied < head:
+            reached = self._answered
+            while store.applied < reached.head:
                 if self.backlog:
                     await self._persist(partial(self._commit, store, self.backlog.next_batch()))
                 elif self.backlog.is_cut_off:
@@ -375,18 +442,17 @@ class Follower:
             self._changed_at = trio.current_time()
             record_drive_use()
             record_activity()
-        is_awake = not may_drive_spin_down(self._changed_at)
-        if backlog and (is_awake or backlog.has_full_batch):
-            new, dropped = await in_thread(preview_chunk_changes, store, entries := backlog.next_batch())
+        is_awake, is_complete = not may_drive_spin_down(self._changed_at), not self.progress.incomplete_until
+        if backlog and (is_awake or backlog.has_full_batch or not is_complete):
+            preview = await in_thread(preview_entries, store, entries := backlog.next_batch(), is_complete)
             self._stored_bytes = 0
-            if not await self._fetch(new, renews=True):
+            if not (preview.key_ids <= self._key_ids and await self._fetch(preview.chunks, renews=True)):
                 return False
             await self._commit(store, entries)
-            await self._delete_orphans(store, dropped)
+            await self._delete_orphans(store, preview.dropped)
         elif backlog.is_cut_off:
             return False
-        if self._polled is not None and store.applied >= self._setup_index:
-            del self.progress.setups[:-1]
+        await self._drop_old_setups(store)
         await self._repair(store)
         if not await self._audit(store, may_begin=is_awake) and not backlog.changes:
             await self._wait_for_poll()
@@ -409,7 +475,7 @@ class Follower:
 
     async def _fetch(self, chunks: Sequence[ListedChunk], *, renews: bool = False) -> bool:
         """Store the chunks of a new state. Return False if the primary has deleted one of them."""
-        faults = await self._content.ensure(chunks, renews=renews)
+        faults = await self._space.ensure(chunks, renews=renews)
         if (lost := [one for one, fault in faults.items() if fault == "lost"]) and not self.progress.missing:
             self._lost_since = self._lost_since or trio.current_time()
             if trio.current_time() < self._lost_since + LOST_AFTER_S:
@@ -426,7 +492,9 @@ class Follower:
     def _count_stored(self, size: int) -> None:
         self._stored_bytes += size
 
-    async def _find_other_forms(self, ids: list[bytes]) -> list[ListedChunk]:
+    async def find_own_chunks(self, ids: list[bytes]) -> list[ListedChunk]:
+        """Return how the current database lists the chunks with these ids, or with fragments that have them."""
+
         def read_older_database() -> list[ListedChunk]:
             folder = self.files.current if self.files.current.exists() else self.files.previous
             with suppress(TrilithError, OSError), open_snapshot(folder / DATA_FILE) as txn:
@@ -445,6 +513,15 @@ class Follower:
             if (encoded := self.progress.encode()) != self._saved:
                 await in_thread(self.files.write_progress, encoded)
                 self._saved = encoded
+
+    async def _drop_old_setups(self, store: Store) -> None:
+        """Forget the keys that the primary has removed, unless the database still needs them."""
+        if store.applied < self._setup_index or len(setups := self.progress.setups) < 2:
+            return
+        self._setup_index = math.inf
+        needed, newest = await store.read(needed_key_ids), await in_thread(self.files.key_ids, setups[-1:])
+        if self.progress.setups is setups and needed & self._key_ids <= newest:
+            self.progress.setups, self._key_ids = setups[-1:], newest
 
     async def _record_own_disks(self) -> None:
         """Record the disks that have the content, and begin an audit if one was replaced or has been down for long."""
@@ -467,13 +544,13 @@ class Follower:
         nodes, progress, self._repaired_at = self.admin.nodes, self.progress, trio.current_time()
         for node in nodes.responding_daemons():
             if (status := nodes.last_status(node)) and (ids := [one.chunk_id for one in status.bad + status.missing]):
-                await self._record_missing([*await self._content.ensure(await store.read(referenced_chunks, ids))])
+                await self._record_missing([*await self._space.ensure(await store.read(referenced_chunks, ids))])
                 there = await node.has_chunks(ids, deadline=disk_deadline(self.admin))
                 await self._content.delete([one for one, has in zip(ids, there, strict=True) if not has], [node])
         if missing := sorted(progress.missing):
             first = int(self._repaired_at / REPAIR_INTERVAL_S) * _RETRIED_MAX % len(missing)
             ids = (missing[first:] + missing[:first])[:_RETRIED_MAX]
-            progress.missing -= {*ids} - {*await self._content.ensure(await store.read(referenced_chunks, ids))}
+            progress.missing -= {*ids} - {*await self._space.ensure(await store.read(referenced_chunks, ids))}
             if len(progress.missing) < len(missing) == MISSING_MAX:
                 progress.has_lost_disk, progress.row_cursor = True, b""
         self._stored_bytes = 0
@@ -487,15 +564,13 @@ class Follower:
             return False
         if progress.row_cursor is not None:
             page = await store.read(page_of_chunks, progress.row_cursor)
-            await self._record_missing([*await self._content.ensure(page.chunks)])
+            await self._record_missing([*await self._space.ensure(page.chunks)])
             progress.row_cursor, progress.file_cursor, self._stored_bytes = page.cursor, b"", 0
             progress.has_lost_disk &= page.cursor is not None
         elif progress.file_cursor is not None:
-            pages = [
-                await one.list(progress.file_cursor, PAGE_CHUNKS, deadline=disk_deadline(self.admin)) for one in nodes
-            ]
-            await self._delete_orphans(store, sorted({one for ids, _ in pages for one in ids}))
-            progress.file_cursor = min((ids[-1] for ids, more in pages if more), default=None)
+            ids, following = await self._content.list_files(progress.file_cursor)
+            await self._delete_orphans(store, ids)
+            progress.file_cursor = following
         elif may_begin and not 0 <= time.time() - progress.audited_s < self._timings.chunk_scrub_s:
             progress.row_cursor, progress.audited_s = b"", time.time()
         else:
@@ -507,6 +582,14 @@ class Follower:
     async def _delete_orphans(self, store: Store, ids: Sequence[bytes]) -> None:
         if ids and not await in_thread(self.files.has_running_drill):
             await self._content.delete(await store.read(files_without_row, ids))
+
+
+def _read_history(rows: Reader, folder: Path) -> tuple[Landmark, ...]:
+    return read_fingerprints_including_last_applied(rows, read_database_identity(rows, folder))
+
+
+def _is_lack_of_space(error: BaseException) -> bool:
+    return getattr(error, "code", "") == "NoRoom" or getattr(error, "errno", 0) in DISK_FULL_ERRNOS
 
 
 def _total_object_bytes(rows: Reader) -> int:

@@ -26,12 +26,14 @@ from api.operator.standby.protocol import (
     Fence,
     FetchChunks,
     FetchedChunk,
+    FindReferenced,
     GiveUp,
     HandoverBegun,
     Hello,
     Poll,
     Polled,
     PrimaryIdentity,
+    ReportLostChanges,
     Setup,
     other_standby_error,
     own_address_error,
@@ -46,6 +48,7 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.identity import read_cluster_keys
 from cluster.limits import MIB
 from cluster.local.key_wrapping import master_key_id
+from cluster.local.lost_changes import add_lost_changes, hash_host_keys
 from cluster.local.settings import SHARED_SETTINGS
 from cluster.local.setup import Secrets, decode_host_config_backup, encode_host_config_backup, host_config_files_version
 from metaraft.protocol.calls import MetaCalls
@@ -81,6 +84,7 @@ class StandbyCalls:
         self._meta = MetaCalls(meta, config.timings)
         self._admin = Admin(config, meta, nodes)
         self._setup: tuple[object, bytes, dict[str, bytes]] = None, b"", {}
+        self._keys_hash = b""
 
     async def handle(self, request: Request) -> Response:
         request.notes.operation = "StandbyCall"
@@ -99,7 +103,7 @@ class StandbyCalls:
         is_token = any(one.name == credential.partition(":")[0] and not one.recipient for one in found.standbys)
         standby = authenticate_standby(found.standbys, credential, is_token=is_token)
         request.notes.user, call = f"standby {standby.name}", await _read_call(request)
-        authenticate_standby(found.standbys, credential, is_token=isinstance(call, Hello | Enroll))
+        authenticate_standby(found.standbys, credential, is_token=isinstance(call, Hello | Enroll | ReportLostChanges))
         match call:
             case Hello():
                 key_id = await trio.to_thread.run_sync(master_key_id, self._config)
@@ -114,6 +118,13 @@ class StandbyCalls:
                 return await self._relay(credential, method, body)
             case FetchChunks(chunks):
                 return await self._fetch_chunks(chunks)
+            case FindReferenced(ids):
+                chunks = await find_chunks_by_id(self._meta, ids)
+                referenced = {one.chunk_id for chunk in chunks for one in (chunk, *chunk.files)}
+                return [one in referenced for one in ids]
+            case ReportLostChanges(changes, keys_hash):
+                request.notes.operation = "ReportLostChanges"
+                return await trio.to_thread.run_sync(add_lost_changes, self._config.base, changes, keys_hash)
             case Fence(handover):
                 request.notes.operation = "FenceCluster"
                 return await self._fence(standby, handover)
@@ -141,7 +152,7 @@ class StandbyCalls:
         version, items = await trio.to_thread.run_sync(self._read_setup)
         setup = None if version == call.setup else Setup(version, seal_shared_files(items, 0, {}, [standby.recipient]))
         bytes_per_s = 0 if standby.is_handing_over else standby.bytes_per_s  # the clients wait for the standby
-        return Polled(page, now_ms, head, found.revision, bytes_per_s, setup)
+        return Polled(page, now_ms, head, found.revision, bytes_per_s, setup, self._keys_hash)
 
     def _is_report_due(self, standby: Standby, report: StandbyReport, last_entry_ms: int) -> bool:
         if (old := standby.report) is None or (old.level, old.is_copying) != (report.level, report.is_copying):
@@ -162,6 +173,7 @@ class StandbyCalls:
                 raise Unavailable("BadConfig", "the primary's settings cannot be read")
             shared = [decoded.values.get(name) for name in SHARED_SETTINGS]
             version = blake3(encode([keys, shared, decoded.decrypt_secrets(key_file) or Secrets()])).digest(16)
+            self._keys_hash = hash_host_keys(config)
             self._setup = files_version, version, {"keys": keys, "host": host}
         return self._setup[1:]
 

@@ -23,6 +23,7 @@ from api.operator.schema import Promotion, StandbyFacts
 from api.operator.standby.facts import describe_standby
 from api.operator.standby.fencing import RETRY_S, fence_old_primary
 from api.operator.standby.follower import Follower
+from api.operator.standby.lag import monotonic_s
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import Fence, FenceResponse, GiveUp, HandoverBegun
 from api.runtime.http.timestamps import iso_time_in_seconds
@@ -37,7 +38,7 @@ from cluster.tasks import in_thread
 from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
-from metaraft.recovery.sources import describe_changes
+from metaraft.recovery.changes import ChangeLister
 
 CATCH_UP_S_MAX = 10.0
 """A planned promotion fences the primary only after it has applied all earlier changes within this time, because no
@@ -49,8 +50,6 @@ STEP_S = 5.0
 _FINAL_REFUSALS = ("InvalidStandbyToken", "StandbyPromoted", "NoSuchStandby", "LevelTooLow", "InvalidArgument")
 """The primary's responses after which it has no fence that this standby can lift."""
 
-_NAMES_MAX = 10
-_UPLOADS = ("PutObject", "PutPart", "CreateUpload", "CompleteUpload")
 
 _log = get_logger("standby")
 
@@ -69,7 +68,7 @@ async def run_standby(config: Config, meta: MetaClient, nodes: Nodes, process: A
         elif record.stage == "promoting":
             await in_thread(_restart_server, config)
         else:
-            await fence_old_primary(config, record, link, process)
+            await fence_old_primary(config, meta, record, link, process)
 
 
 @dataclass
@@ -117,7 +116,7 @@ class RunningStandby:
     def facts(self) -> StandbyFacts:
         follower, link = self._follower, self._follower.link
         silent_s = None if follower.polled_at is None else trio.current_time() - follower.polled_at
-        facts = describe_standby(link.token.name, follower.report(), silent_s, follower.now_ms, link.bytes_per_s)
+        facts = describe_standby(link.token.name, follower.report(), silent_s, follower.lag.read(), link.bytes_per_s)
         return replace(facts, primary=link.token.origins[0], received_bytes=link.received_bytes, is_plain=link.is_plain)
 
     async def promote(self, *, force: bool, plan: bool) -> Promotion:
@@ -159,10 +158,10 @@ class RunningStandby:
 
     async def _catch_up(self) -> bool:
         """Return whether the standby applies all changes up to this moment within `CATCH_UP_S_MAX`."""
-        follower, began_ms = self._follower, self._follower.now_ms
+        follower, began_s = self._follower, monotonic_s()
         follower.poll_soon()
         with trio.move_on_after(CATCH_UP_S_MAX):
-            while follower.is_copying or follower.complete_ms < began_ms:  # noqa: ASYNC110
+            while follower.is_copying or not follower.lag.has_changes_before(began_s):  # noqa: ASYNC110
                 await trio.sleep(0.05)
             return True
         return False
@@ -233,13 +232,14 @@ class RunningStandby:
 
     def _describe(self, *, is_done: bool) -> Promotion:
         follower, report = self._follower, self._follower.report()
-        changes = sorted(describe_changes(follower.backlog.entries), key=lambda one: one.startswith(_UPLOADS))
+        others = (one for one in ChangeLister().list(follower.backlog.entries) if not one.affects_access)
+        changes = [one.text for one in (*follower.progress.unapplied, *others)]
         return Promotion(
             is_done=is_done,
             complete_until=iso_time_in_seconds(report.complete_ms),
             behind_bytes=report.behind_bytes,
             unapplied=len(changes),
-            unapplied_names=changes[:_NAMES_MAX],
+            unapplied_names=changes,
             damage=self._describe_damage(),
             problem=follower.problem(),
             has_fenced=self._handover is not None and self._handover.index is not None,

@@ -10,6 +10,7 @@ import msgspec
 from api.protocols.origin.token import EdgeToken, decode_token
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
+from cluster.local.lost_changes import CHANGES_MAX, LostChange
 from metaraft.protocol.messages import Method
 from metaraft.protocol.node_keys import SharedFiles
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -27,6 +28,8 @@ TOKEN_PREFIX = "trilith-standby-1."  # noqa: S105 - not a secret
 FETCHED_CHUNKS_MAX = 128
 FETCHED_BYTES_MAX = 4 * MIB
 """The maximum size of the chunks of one call, unless it fetches a single chunk."""
+
+LOOKED_UP_IDS_MAX = 1000
 
 MESSAGE_BYTES_MAX = 16 * MIB
 
@@ -62,6 +65,20 @@ class FetchChunks(msgspec.Struct, frozen=True, tag=True):
     chunks: Annotated[tuple[ListedChunk, ...], msgspec.Meta(max_length=FETCHED_CHUNKS_MAX)]
 
 
+class FindReferenced(msgspec.Struct, frozen=True, tag=True):
+    """Look up the ids of chunks or fragments. The response says for each whether the primary still references it."""
+
+    ids: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=LOOKED_UP_IDS_MAX)]
+
+
+class ReportLostChanges(msgspec.Struct, frozen=True, tag=True):
+    """Name the changes of access rules that only the replaced primary has. That site makes the call with a token, and
+    `keys_hash` describes its keys (`cluster.local.lost_changes`)."""
+
+    changes: Annotated[tuple[LostChange, ...], msgspec.Meta(max_length=CHANGES_MAX)]
+    keys_hash: bytes
+
+
 class Fence(msgspec.Struct, frozen=True, tag=True):
     """Make the primary stop serving. The response has a log index that covers all its acknowledged writes.
 
@@ -78,7 +95,7 @@ class GiveUp(msgspec.Struct, frozen=True, tag=True):
     handover: int
 
 
-type Call = Hello | Enroll | Poll | CopyDatabase | FetchChunks | Fence | GiveUp
+type Call = Hello | Enroll | Poll | CopyDatabase | FetchChunks | FindReferenced | ReportLostChanges | Fence | GiveUp
 
 
 class FetchedChunk(msgspec.Struct, frozen=True, array_like=True):
@@ -111,7 +128,8 @@ class Setup(msgspec.Struct, frozen=True):
 class Polled(msgspec.Struct, frozen=True):
     """The response to `Poll`. The log up to the entry `head` has all writes that were acknowledged by `now_ms`.
 
-    `revision` is at most that of `head`. `setup` is None if the standby has the current version.
+    `revision` is at most that of `head`. `setup` is None if the standby has the current version. `keys_hash` changes
+    with the root key and the cluster key.
     """
 
     page: LogPage
@@ -120,6 +138,7 @@ class Polled(msgspec.Struct, frozen=True):
     revision: int
     bytes_per_s: int
     setup: Setup | None
+    keys_hash: bytes = b""
 
 
 def own_address_error() -> Unavailable:

@@ -4,6 +4,7 @@
 |---|---|
 | `current/` | the database whose content is on the disks; a promotion uses it |
 | `next/` | a newer copy of the database, whose content is being fetched |
+| `download/` | a snapshot that is being received, and then becomes `next/` |
 | `previous/` | the database that this site had as a primary, which locates the fragments on its disks |
 | `drill/` | the cluster of a running drill |
 | `progress` | `Progress` |
@@ -16,6 +17,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -25,21 +27,26 @@ from api.steward.host_sync.envelope import Recipient
 from cluster.config import Config
 from cluster.disk import lock_folder, sync_directory, write_file
 from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.local.lost_changes import LostChange
 from cluster.local.setup import HostConfigBackup, decode_host_config_backup
 from cluster.local.standby import replica_folder
-from cluster.sealing import ClusterKeys, PreviousKey
+from cluster.sealing import ClusterKeys, PreviousKey, key_id, sealing_key_id
 from metaraft.protocol.model import DEFAULT_SPACE, Disk
+from metaraft.protocol.named_keys import NamedKey
 from metaraft.protocol.queries.chunks import ChunksFound, FindChunks, ListChunks, ListedChunk
+from metaraft.protocol.targets import Target
 from metaraft.query.chunks import find_chunks, list_chunks
 from metaraft.raft.log import Entry
+from metaraft.rows.access import decode_access_key
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.rows.lookups import decode_chunk, read_cluster_state, schemes_with_chunk_rows
-from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key
+from metaraft.rows.lookups import decode_chunk, read_cluster_state, rows_with_prefix, schemes_with_chunk_rows
+from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key, kind_prefix
 from metaraft.storage.checksum_file import checksum_file_path
 from metaraft.storage.database import Store
 
 PAGE_CHUNKS = 1000
 _CHECKSUM_BYTES = 16
+_KINDS_WITH_SECRETS = (Kind.ACCESS_KEY, Kind.TARGET, Kind.NAMED_KEY)
 
 
 class Progress(msgspec.Struct):
@@ -64,6 +71,10 @@ class Progress(msgspec.Struct):
     audited_s: float = 0.0
     filled: tuple[bytes, int] = (b"", 0)
     """The cursor of the chunk rows in `next/` up to which the content is stored, and the size of that content."""
+    incomplete_until: int = 0
+    """The log index before which a database may lack chunks that the standby has dropped for lack of space, or 0."""
+    unapplied: tuple[LostChange, ...] = ()
+    """The changes to users, keys and policies that the standby has received, and the current database lacks."""
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)
@@ -103,6 +114,10 @@ class ReplicaFiles:
         dropped = dict.fromkeys(key for one in older for key in one.all if key not in keys.all)
         return replace(keys, previous=(*keys.previous, *(PreviousKey(one, datetime.now(UTC)) for one in dropped))), host
 
+    def key_ids(self, setups: Sequence[Setup]) -> set[bytes]:
+        """Return the ids of the cluster keys in some versions of the setup. Raises like `open_setups`."""
+        return {*map(key_id, self.open_setups(setups)[0].all)}
+
     def make_next_current(self) -> None:
         """Replace the current database by the next one, in one atomic step."""
         with self.locked():
@@ -140,13 +155,49 @@ class ReplicaFiles:
         return False
 
 
-def preview_chunk_changes(store: Store, entries: Sequence[Entry]) -> tuple[list[ListedChunk], list[bytes]]:
-    """Execute entries in memory. Return the chunks that become referenced, and the files that lose a row."""
+class Preview(NamedTuple):
+    """What some entries change: the chunks that become referenced, the files that lose a row, and the ids of the
+    cluster keys that rows begin to need."""
+
+    chunks: list[ListedChunk]
+    dropped: list[bytes]
+    key_ids: set[bytes]
+
+
+def preview_entries(store: Store, entries: Sequence[Entry], is_complete: bool) -> Preview:
+    """Execute entries in memory. Unless the database `is_complete`, the result has every referenced chunk whose row
+    changes, because a dropped chunk may lose its references and gain a new one within these entries."""
     with closing(store.open_in_memory_preview()) as preview, store.reader() as before:
         preview.apply(entries)
-        changes = [(key, row) for key, row in preview.rows.changes() if key[0] == Kind.CHUNK]
-        new = [key[-CHUNK_ID_BYTES:] for key, row in changes if _is_referenced(row) > _is_referenced(before.get(key))]
-        return referenced_chunks(preview.rows, new), [key[-CHUNK_ID_BYTES:] for key, row in changes if row is None]
+        new, dropped, key_ids = [], [], set()
+        for key, row in preview.rows.changes():
+            if key[0] in _KINDS_WITH_SECRETS:
+                key_ids |= _key_ids_of_row(key, row) - _key_ids_of_row(key, before.get(key))
+            elif key[0] == Kind.CHUNK and row is None:
+                dropped.append(key[-CHUNK_ID_BYTES:])
+            elif key[0] == Kind.CHUNK and _is_referenced(row) and not (is_complete and _is_referenced(before.get(key))):
+                new.append(key[-CHUNK_ID_BYTES:])
+        return Preview(referenced_chunks(preview.rows, new), dropped, key_ids)
+
+
+def needed_key_ids(rows: Reader) -> set[bytes]:
+    """Return the ids of the cluster keys that encrypt the secrets in a database."""
+    found = (row for kind in _KINDS_WITH_SECRETS for row in rows_with_prefix(rows, kind_prefix(kind)))
+    return {one for key, row in found for one in _key_ids_of_row(key, row)}
+
+
+def _key_ids_of_row(key: bytes, row: bytes | None) -> set[bytes]:
+    if row is None:
+        return set()
+    secrets = []
+    if key[0] == Kind.ACCESS_KEY:
+        secrets = [decode_access_key(row).sealed_secret]
+    elif key[0] == Kind.TARGET:
+        secrets = [msgspec.msgpack.decode(row, type=Target).sealed]
+    elif key.index(0) == len(key) - 1:  # the other rows of a named key count its uses
+        named = msgspec.msgpack.decode(row, type=NamedKey)
+        secrets = [one.sealed for one in (*named.versions, named.vault) if one]
+    return {sealing_key_id(one) for one in secrets if one}
 
 
 def referenced_chunks(rows: Reader, ids: Sequence[bytes]) -> list[ListedChunk]:

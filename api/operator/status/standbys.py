@@ -5,12 +5,16 @@ from api.operator.standby.facts import read_standbys
 from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.protocols.origin.link_tls import PLAIN_ADVICE
 from api.runtime.http.counters import MetricDefinition
+from cluster.local.lost_changes import read_lost_changes
+from cluster.tasks import in_thread
 from cluster.text import human_bytes, plural
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import SpaceInfo
 
 SECTIONS_SILENT_ON_STANDBY = ("protection", "layout", "backups", "mirrors", "codings", "classes")
 """The sections that would describe the standby's own cluster, which has no objects."""
+
+_NAMED_MAX = 3
 
 _STANDBYS: tuple[MetricDefinition[StandbyFacts], ...] = (
     ("trilith_standby_current", "1 if the standby is intact and follows closely.", lambda one: one.state == "current"),
@@ -46,6 +50,10 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         text = f"the old primary is not fenced, and may serve clients at {fence.url}: {fence.cause}"
         advice = "Stop it, or make it a standby. If it is gone for good, end the attempts to fence it"
         report.add("degraded", f"{text}. {advice}", "standby", "remove", fence.name)
+    if lost := (await in_thread(read_lost_changes, survey.config.base)).pending:
+        named = ", ".join(one.text for one in lost[:_NAMED_MAX]) + " and more" * (len(lost) > _NAMED_MAX)
+        text = f"a forced promotion has lost changes to users, keys or policies: {named}; repeat and confirm them"
+        report.add("degraded", text, "standby", "lost")
     report.add_metrics(_STANDBYS, facts.standbys, standby="name")
 
 

@@ -126,6 +126,8 @@ class Drive:
     def __init__(self, folder: Path, attic: Path, host: Host, sync_s: float) -> None:
         self.folder, self.host, self.sync_s = folder, host, sync_s
         self.total_bytes, self.free_bytes = TOTAL_BYTES, TOTAL_BYTES // 2
+        self.returns_space = False
+        """Whether removing a synced file frees its space. Otherwise a full drive stays full until its fault ends."""
         self.failing_syncs = 0
         self.frozen_until = self.stalled_until = 0.0
         self.watchers: list[Thread] = []
@@ -222,7 +224,7 @@ class Drive:
         )
         _rename(source, target)
         self.on_removal(path)
-        self.free_bytes += inode.size if inode in self.changed else 0
+        self.free_bytes += inode.size if self.returns_space or inode in self.changed else 0
         self._record_entry_change(_UnsyncedEntryChange(inode, source, target, None))
 
     def rename(self, path: str, new: str) -> None:

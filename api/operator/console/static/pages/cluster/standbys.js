@@ -14,7 +14,7 @@ export const Standbys = ({ status: { standbys, role } }) => standbys?.length > 0
         <tr key=${one.name}>
           <th scope="row" class="break">${one.name}</th>
           <td data-name="State"><span><${Badge} kind=${one.state === "current" ? "good" : "warn"}>${one.state}<//></span></td>
-          <td data-name="Lag">${one.lag_s === null ? "–" : duration(one.lag_s)}</td>
+          <td data-name="Lag">${one.lag_s === null ? "unknown" : duration(one.lag_s)}</td>
           <td data-name="To fetch">${one.lag_bytes === null ? "–" : formatSize(one.lag_bytes)}</td>
         </tr>
       `)}</tbody>
