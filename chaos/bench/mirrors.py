@@ -26,8 +26,8 @@ from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.errors import Refused
 from cluster.limits import KIB
 from cluster.local.settings import change_settings
+from metaraft.mirror.active import INTERVAL_S
 from metaraft.mirror.drive import device_id_of
-from metaraft.mirror.keeper import INTERVAL_S
 
 
 class Report(msgspec.Struct, kw_only=True):

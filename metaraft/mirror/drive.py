@@ -4,6 +4,7 @@ Each access runs in a thread that the member can abandon, and leaves no file ope
 because a failing drive would kill the member with SIGBUS, and a hanging drive would hold the interpreter lock.
 """
 
+import errno
 import math
 from collections.abc import Callable
 from pathlib import Path
@@ -26,6 +27,10 @@ REMOVAL_TIMEOUT_S = 300.0
 """The additional timeout for deleting a mirror, because freeing the blocks of a large file is slow."""
 
 BACKOFF = Backoff(5.0, 600.0)
+
+CONTINUE_FAILURES_MAX = 3
+"""The number of failures of a drive after which the member stops trying to continue the mirror there, and starts a new
+mirror."""
 
 FULL_RETRY_S = 20.0
 """The longest wait before writing a metadata mirror is retried on a full drive, which may get free space at any time.
@@ -53,6 +58,7 @@ class MirrorDrive:
         self.failures = 0
         self.is_full = False
         """Whether the last failure was for lack of space."""
+        self._is_broken = False  # whether the last failure was that of the drive itself, and not that of a mirror on it
         self._cluster_id = cluster_id
         self._retry_at = -math.inf
         self._deadlines: dict[object, float] = {}  # deadlines of the accesses that are running in threads
@@ -64,6 +70,12 @@ class MirrorDrive:
         return self.last_scan is not None and trio.current_time() >= self._retry_at
 
     @property
+    def works(self) -> bool:
+        """Whether the drive can be read and is expected to accept writes, at least once it has free space."""
+        has_failed = self.failures >= (1 if self._is_broken else CONTINUE_FAILURES_MAX) and not self.is_full
+        return self.last_scan is not None and not has_failed
+
+    @property
     def known_mirror_folders(self) -> list[MirrorFolder]:
         return [] if self.last_scan is None else self.last_scan.folders
 
@@ -73,6 +85,10 @@ class MirrorDrive:
         self.problem = error_message(error)
         wait_s = BACKOFF.delay_after_failures(self.failures)
         self.is_full = isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS
+        if isinstance(error, OSError):
+            self._is_broken = error.errno not in (None, errno.ENOENT)
+        else:
+            self._is_broken = isinstance(error, Unavailable) and error.code in ("DriveHangs", "NoDisk")
         if self.is_full:
             wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
         self._retry_at = trio.current_time() + max(wait_s, wasted_s)
@@ -128,22 +144,22 @@ def device_id_of(folder: Path) -> str:
     return volume_of_folder(folder).drive or str(folder.stat().st_dev)
 
 
-def write_durably_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
+def write_durably_at(file: Path, offset: int, data: bytes, *, size: int | None = None) -> None:
     """Write `data` durably at `offset`. Blocks.
 
-    The file is dropped from the page cache, which the database needs, after each MiB. If that happened at each write,
-    the next write would first have to read its page from the drive.
+    The file is dropped from the page cache, which the database needs, whenever it grows by a MiB. If that happened at
+    each write, the next write would first have to read its page from the drive.
 
-    Raises OSError if the write fails, or if `appends` is set and `offset` is not the end of the file.
+    Raises OSError if the write fails, or if `size` is given and is not the size of the file.
     """
     disk = Disk()
     fd = disk.open(file)
     try:
-        if appends and (size := disk.size(fd)) != offset:
-            raise OSError(f"{file} has {size} bytes, but {offset} were expected")
+        if size not in (None, found := disk.size(fd)):
+            raise OSError(f"{file} has {found} bytes, but {size} were expected")
+        if found // MIB < (offset + len(data)) // MIB:
+            disk.drop_cache(fd)
         write_all(disk, fd, data, offset)
         disk.fdatasync(fd)
-        if offset // MIB != (offset + len(data)) // MIB:
-            disk.drop_cache(fd)
     finally:
         disk.close(fd)

@@ -17,8 +17,8 @@ import msgspec
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.mirror_folders import MemberLineage, MirrorFolder, mirror_folders
+from metaraft.mirror.padding import folder_identity
 from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
-from metaraft.storage.inodes import read_inode_id, read_volume_id
 
 NEWER_MEMBER = "NewerMember"
 
@@ -100,7 +100,7 @@ def record_failover(member: Path, source: CompleteMirror, index: int) -> None:
 
 def mark_complete(mirror: MirrorFolder, member_disk: str) -> None:
     """Durably mark a mirror as complete. Raises OSError if the drive fails."""
-    record = _CompleteRecord(_identity_of(mirror), member_disk)
+    record = _CompleteRecord(folder_identity(mirror.path), member_disk)
     if _read(mirror.path / _COMPLETE, _CompleteRecord) != record:
         write_file(mirror.path / _COMPLETE, msgspec.json.encode(record), 0o600)
 
@@ -121,12 +121,8 @@ def find_complete_mirrors(disk: Path) -> list[CompleteMirror]:
     return [
         CompleteMirror(one, record.member_disk)
         for one, record in records
-        if record and not one.is_partial and record.identity == _identity_of(one)
+        if record and not one.is_partial and record.identity == folder_identity(one.path)
     ]
-
-
-def _identity_of(mirror: MirrorFolder) -> str:
-    return f"{read_volume_id(mirror.path)}.{read_inode_id(mirror.path)}"
 
 
 def _read[T](file: Path, kind: type[T]) -> T | None:

@@ -7,7 +7,7 @@
 The backup and the segment are in one file, so that a tool that copies the drive always gets a matching pair. Each write
 of entries ends with a MARK record, or at a clean stop with a SEAL record, which has the index and term of the last
 entry. All entries are committed, except that the last write of a sole voter may have raced with its journal's sync
-(`metaraft.mirror.synchronous`).
+(`metaraft.mirror.synchronous`). Zeros may follow the last record (`metaraft.mirror.padding`).
 """
 
 from collections import deque
@@ -23,6 +23,7 @@ from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import find_mirror_log_offset, read_manifest
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
+from metaraft.mirror.padding import is_copy_of_padded_mirror, is_gap_of_copy
 from metaraft.raft.history import Landmark, fingerprint_log_entry
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import LmdbReader
@@ -39,20 +40,28 @@ class _MirrorSegment(NamedTuple):
     header: SegmentHeader
     read: Read
     size: int
+    offset: int
+    is_padded_copy: bool
 
     def records(self, start: int) -> Iterator[Record]:
         codec = self.header.codec
-        for record in codec.iter_records(self.read, start, self.size):
-            yield record
-            start = record.end
-        if codec.find_record_proving_sync(self.read, start, self.size) is not None:
+        while True:
+            for record in codec.iter_records(self.read, start, self.size):
+                yield record
+                start = record.end
+            if codec.find_record_proving_sync(self.read, start, self.size) is None:
+                return
+            # The record is read once more, because the member may have written it over the padding in the meantime.
+            if next(codec.iter_records(self.read, start, self.size), None) is None:
+                break
+        if not (self.is_padded_copy and is_gap_of_copy(self.read, start, self.offset)):
             raise _mirror_damaged_error(self.file, f"its log has an invalid record at byte {start}")
 
     def find_recent_write_offset(self) -> int:
         """Return the offset at which one of the last writes to the mirror's log starts, so that the end of the log can
         be read without reading all of it."""
         back = MIB // 16
-        while back < self.size:
+        while back < self.size and not self.is_padded_copy:
             if (
                 proof := self.header.codec.find_record_proving_sync(self.read, self.size - back, self.size)
             ) is not None:
@@ -194,8 +203,9 @@ class Mirror:
             header = decode_header(disk.read(fd, HEADER_BYTES, offset))
             if not isinstance(header, SegmentHeader) or header.cluster_id != self.cluster_id:
                 raise _mirror_damaged_error(file, "the header of its log is invalid")
+            size, is_copy = disk.size(fd) - offset, is_copy_of_padded_mirror(self.folder)
             yield _MirrorSegment(
-                file, header, lambda length, at: disk.read(fd, length, offset + at), disk.size(fd) - offset
+                file, header, lambda length, at: disk.read(fd, length, offset + at), size, offset, is_copy
             )
         finally:
             disk.close(fd)

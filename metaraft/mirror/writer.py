@@ -23,6 +23,7 @@ from metaraft.journal.journal import Journal
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, RecordKind, SegmentHeader
 from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, write_durably_at
 from metaraft.mirror.effects import EntryEffect, classify_log_entry_effect
+from metaraft.mirror.padding import PADDING_BYTES, clear_padding_mark, mark_for_padding
 from metaraft.mirror.reader import BASE, ENTRIES, SETUP, Mirror
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import translate_disk_errors
@@ -92,7 +93,7 @@ def create_mirror_log(folder: MirrorFolder, incarnation: str, index: int, term: 
     The log follows the copy of the database and a gap for that copy's footer. Raises OSError if the drive fails.
     """
     header = SegmentHeader(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
-    write_durably_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode(), appends=False)
+    write_durably_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode())
     return StoredMirror(header, MirrorLogEnd(HEADER_BYTES, index, term), MirrorMetadata(), base_bytes, offset)
 
 
@@ -134,6 +135,10 @@ class MirrorWriter:
         self.folder = folder
         self.header, self.end, self.metadata, self.base_bytes, self.offset = stored
         self.routine_bytes_max = WRITE_BYTES
+        self.pads_with_zeros = False
+        """Whether to make small writes faster with `metaraft.mirror.padding`, because commits wait for them."""
+        self._can_pad: bool | None = None  # None until the mirror has been marked for padding
+        self._padded_size = 0  # the size of the log together with the zeros after it
         self.current_at = trio.current_time()
         """The time up to which the mirror is known to have all committed changes."""
         self.is_sealed = False
@@ -167,7 +172,9 @@ class MirrorWriter:
         return self._erased_to > first or self._last_read_index < last
 
     async def truncate_torn_write(self) -> None:
-        await self.drive.run_in_thread(_truncate_file, self._log_file, self.offset + self.end.size)
+        """Remove whatever follows the last valid record: a torn write, or padding."""
+        await self.drive.run_in_thread(_truncate_log, self._log_file, self.offset + self.end.size)
+        self._can_pad, self._padded_size = None, 0
 
     async def catch_up(self, commit: int, setup: bytes, *, flush: bool = False, seal: bool = False) -> None:
         """Write the log entries up to `commit` to the mirror, and the host's settings (`setup`) if they have changed.
@@ -190,6 +197,8 @@ class MirrorWriter:
                 # Write the SEAL record (the marker that confirms the preceding records) in a separate write, so that
                 # its presence proves that the previous write is complete.
                 await self._write_pending_entries(RecordKind.SEAL)
+                if self._can_pad:
+                    await self.truncate_torn_write()
 
     async def update_metadata(self, **changes: object) -> None:
         """Update fields of the mirror's state file, durably."""
@@ -250,15 +259,26 @@ class MirrorWriter:
     async def _write_pending_entries(self, closing: RecordKind) -> None:
         if self._effect is EntryEffect.ERASES and self.metadata.erased_s is None:
             await self._update_metadata_locked(erased_s=time.time())
-        self.end = await self.drive.run_in_thread(
-            _append_records, self._log_file, self.offset, self.header, self.end, tuple(self._pending), closing
-        )
+        if self.pads_with_zeros and self._can_pad is None:
+            self._can_pad = await self.drive.run_in_thread(mark_for_padding, self.folder.path)
+        size = max(self._padded_size, self.end.size)
+        pads = self.pads_with_zeros and self._can_pad and closing is RecordKind.MARK
+        entries, header, file, before = tuple(self._pending), self.header, self._log_file, self.end
+
+        def write() -> tuple[MirrorLogEnd, int]:
+            data, end = _encode_records(header, before, entries, closing)
+            if pads and end.size > size and len(data) < PADDING_BYTES // 2:
+                data += bytes(PADDING_BYTES)
+            write_durably_at(file, self.offset + before.size, data, size=self.offset + size)
+            return end, max(size, before.size + len(data))
+
+        self.end, self._padded_size = await self.drive.run_in_thread(write)
         self._pending, self._pending_bytes, self._effect = [], 0, EntryEffect.ROUTINE
 
 
-def _append_records(
-    file: Path, offset: int, header: SegmentHeader, end: MirrorLogEnd, entries: tuple[Entry, ...], closing: RecordKind
-) -> MirrorLogEnd:
+def _encode_records(
+    header: SegmentHeader, end: MirrorLogEnd, entries: tuple[Entry, ...], closing: RecordKind
+) -> tuple[bytes, MirrorLogEnd]:
     encode, (position, index, term) = header.codec.encode, end
     pieces: list[bytes] = []
     for entry in entries:
@@ -266,8 +286,7 @@ def _append_records(
         pieces += (encode(RecordKind.ENTRY, position, end.size, index, term, entry.data), entry.data)
         position += RECORD_BYTES + len(entry.data)
     pieces.append(encode(closing, position, end.size, index, term))
-    write_durably_at(file, offset + end.size, b"".join(pieces))
-    return MirrorLogEnd(position + RECORD_BYTES, index, term)
+    return b"".join(pieces), MirrorLogEnd(position + RECORD_BYTES, index, term)
 
 
 def _move_base_file(source: Path, target: Path) -> None:
@@ -276,7 +295,8 @@ def _move_base_file(source: Path, target: Path) -> None:
     (target / ENTRIES).unlink(missing_ok=True)
 
 
-def _truncate_file(path: Path, size: int) -> None:
+def _truncate_log(path: Path, size: int) -> None:
     with path.open("r+b") as file:
         file.truncate(size)
         sync_file(file)
+    clear_padding_mark(path.parent)

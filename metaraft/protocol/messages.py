@@ -203,7 +203,8 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     its LMDB map. `is_behind` means that much of its log is not applied yet, and `is_copying` that it is copying its
     database. `is_on_ssd` is set only by the members of a `trilith server`. `has_reserve` means that the member
     has space for small writes, even if it is `short_of_space`. `knows_newer_mirror` means that a mirror has changes
-    that the member lacks.
+    that the member lacks. `lacks_mirror` means that the member would refuse changes as the leader
+    (`metaraft.mirror.second_drive`).
     """
 
     log_bytes: int
@@ -219,6 +220,7 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     is_on_ssd: bool = False
     has_reserve: bool = False
     knows_newer_mirror: bool = False
+    lacks_mirror: bool = False
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -280,7 +282,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     `committed` describes some committed entries, in order, and `end` describes the last entry of the log.
     `acknowledged` is an entry that all voters have had at some time. `forks` lists the slots in which the sender has
     found a different history. `is_outvoted` means that the sender has found itself to be the fork, and is about to
-    exit.
+    exit. `drive` identifies the sender's drive, so that a leader knows it before it counts any response of the sender.
     """
 
     incarnation: str
@@ -290,6 +292,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     forks: tuple[int, ...] = ()
     is_outvoted: bool = False
     start: StartState = "running"
+    drive: str = ""
 
     @property
     def first_described_log_index(self) -> int:
@@ -381,6 +384,8 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     """Whether the host has a new disk that the member could not read yet, and that may be suitable for a mirror."""
     is_paired: bool = False
     """Whether the member commits only together with the other drive of its server, which can therefore replace it."""
+    refuses_changes: bool = False
+    """Whether the member, as the leader, refuses most changes until it has a mirror on another drive again."""
 
     def describe_problem(self, member: str) -> str:
         """Return a sentence for the operator that describes the problem with the mirror, or an empty string if there is

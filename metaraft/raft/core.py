@@ -188,6 +188,11 @@ class RaftCore:
         """Commit no entry after `index`, except a leader's no-op. An index below the commit index does not lower it."""
         self._member.commit_max = index
 
+    @property
+    def replicated_index(self) -> int:
+        """The index that would be committed without `limit_commit_index`."""
+        return self._member.replicated_index
+
     def can_defer_message(self, slot: int, message: Message) -> bool:
         """Return whether a message can be deferred to the next step instead of triggering a step of its own.
 

@@ -366,12 +366,20 @@ class RaftEngine(Elector):
         commit, last_index = self.commit, self.log.last_index
         if commit == last_index:
             return
-        matches = [last_index] + [peer.match for peer in self._voters.values()]
-        matches.sort()
-        index = matches[-self.majority] if len(matches) >= self.majority else 0
-        index = min(index, self.committable_index)
+        index = min(self._majority_index(), self.committable_index)
         if index >= self._noop_index and index > commit:
             self._SyncObj__raftCommitIndex = index
+
+    @property
+    def replicated_index(self) -> int:
+        """The last index that no later leader can replace. It is the commit index, unless `commit_max` holds that
+        back."""
+        return max(self.commit, self._majority_index()) if self.may_read else self.commit
+
+    def _majority_index(self) -> int:
+        matches = [self.log.last_index] + [peer.match for peer in self._voters.values()]
+        matches.sort()
+        return matches[-self.majority] if len(matches) >= self.majority else 0
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         self._won_term = self.term

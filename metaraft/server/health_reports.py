@@ -10,6 +10,7 @@ and whose clock differs. Does no I/O.
 * If a majority exists without such a member, the member transfers its leadership. Once it is full, it gets no entries,
   and the other members do not retain their logs for it.
 * A leader that has a long backlog to apply also transfers its leadership, because it answers no client meanwhile.
+* A leader that refuses changes for lack of a mirror transfers its leadership to a member that has one.
 * A leader on an HDD transfers its leadership to a healthy member on an SSD, because reads use the leader's database.
 * The feature level may be raised to the highest level that all members support. Above `LEVEL_MIN` all of them must
   report. Up to `LEVEL_MIN` a member that is down is ignored, because the cluster cannot serve below that level.
@@ -105,6 +106,8 @@ class HealthReports:
         others = (membership.voters & reports.keys()) - behind - {self._slot}
         self._current = {slot: reports[slot] for slot in others if self.check_member_space(slot, reports[slot]) is None}
         self._successors = set(self._current) if own.is_behind else self._successors - behind
+        if own.lacks_mirror and not self._successors:
+            self._successors = {slot for slot, report in self._current.items() if not report.lacks_mirror}
         self.is_fit_to_lead = not self._successors
         # Wait after an election, because the member on the SSD may have given up its leadership in order to leave.
         if self.is_fit_to_lead and not own.is_on_ssd and now >= self._followed_at + TRANSFER_INTERVAL_S:

@@ -210,6 +210,7 @@ class Member:
             # The lambda is needed because `self.ready_loop` is only created later, by `run`.
             on_change=lambda slot, up: self.ready_loop.handle_connection_change(slot, up),  # noqa: PLW0108
             start_wait=self._start_wait,
+            drive=lambda: self.mirror.device,
         )
         self._membership_sync = MembershipSync(
             config,
@@ -236,7 +237,7 @@ class Member:
         self._fetcher = SnapshotFetcher(
             self._directory, self.journal, cluster_id=config.cluster_id, call=self._call_member
         )
-        self.mirror = MirrorKeeper(
+        self.mirror: MirrorKeeper = MirrorKeeper(
             config,
             node,
             self.journal,
@@ -244,6 +245,7 @@ class Member:
             commit=lambda: self.ready_loop.applier.commit,
             has_quorum=self._has_quorum,
             on_change=lambda: self._guard.update(),  # noqa: PLW0108 - `run` creates the guard
+            drive_of=lambda slot: self._histories.drives.get(slot, ""),
         )
 
     def close(self) -> None:
@@ -564,6 +566,7 @@ class Member:
             is_on_ssd=self._is_on_ssd,
             has_reserve=self._space.has_reserve(self._limits),
             knows_newer_mirror=bool(self.mirror.newer_mirrors),
+            lacks_mirror=self.mirror.second_drive.refusal() is not None,
         )
 
     @property
@@ -725,7 +728,8 @@ class Member:
             self._propose_command(request, self._slowdown.maybe_measure_reply_latency(reply, now), self._admission)
 
     def _propose_command(self, request: Request, reply: proposals.Reply, admission: _CommandAdmissionChecks) -> None:
-        if refusal := self._reserve.check_command(request.body):
+        rule = self.mirror.second_drive
+        if refusal := self._reserve.check_command(request.body) or (rule.applies and rule.check_command(request.body)):
             reply.error(refusal)
             return
         self.ready_loop.commits.add(

@@ -57,7 +57,7 @@ class PeerHistories:
     """Tracks which of the other members share this member's log history, and may therefore get Raft messages.
 
     `on_change` is called with a slot and with whether that member may get messages from now on. The histories also
-    carry the state of `start_wait`, so that a member knows it before it can be elected.
+    carry the state of `start_wait`, so that a member knows it before it can be elected, and the member's `drive`.
     """
 
     def __init__(
@@ -68,6 +68,7 @@ class PeerHistories:
         status: Callable[[], CoreStatus],
         on_change: Callable[[int, bool], None],
         start_wait: StartWait,
+        drive: Callable[[], str] = str,
     ) -> None:
         self._start_wait = start_wait
         self._slot = slot
@@ -75,6 +76,9 @@ class PeerHistories:
         self._store = store
         self._status = status
         self._on_change = on_change
+        self._drive = drive
+        self.drives: dict[int, str] = {}
+        """The last known drive of each other member, by slot."""
         self._admitted: dict[int, History | None] = {}  # the value is None for a member of an earlier release
         self._contradicted_at: dict[int, float] = {}
         self._connections: dict[int, trio.CancelScope] = {}
@@ -223,7 +227,7 @@ class PeerHistories:
         has_changed = is_same != (slot in self._admitted)
         self._admitted.pop(slot, None)
         if is_same:
-            self._admitted[slot] = history
+            self._admitted[slot], self.drives[slot] = history, history.drive if history else ""
         if has_changed:
             self._on_change(slot, is_same)
 
@@ -246,7 +250,8 @@ class PeerHistories:
         ends = [Landmark(at, journal.term_at(at) or 0) for at in (journal.first_index, commit) if at <= commit]
         committed = tuple(sorted([*self._store.landmarks, *ends, *filter(None, [newest])]))
         end = self._entry_fingerprint_at(journal.last_index)
-        return History(journal.incarnation, committed, end, self._store.acknowledged, self.slots_with_forked_history)
+        forks = self.slots_with_forked_history
+        return History(journal.incarnation, committed, end, self._store.acknowledged, forks, drive=self._drive())
 
     def _entry_fingerprint_at(self, index: int) -> Landmark:
         # An applied log entry may be unreadable, because it is damaged or is being removed by log compaction at this

@@ -10,7 +10,7 @@
 * During a slow sync, the member notifies the others that it is still running (`metaraft.storage.sync_watch`).
 * Reads do not wait for a drive that hangs. Direct reads continue, and a sole voter confirms reads without a step.
   Neither a sole voter nor a member on a hard drive syncs on the event loop.
-* A sole voter also waits for its mirror, but between steps (`metaraft.mirror.synchronous`).
+* A leader may also wait for its mirror, but between steps (`metaraft.mirror.synchronous`).
 * Entries that the database cannot store for a while are executed in memory (`metaraft.storage.preview`).
 * If no more space can be allocated, messages and commands that do not fit in the preallocated space are refused
   (`metaraft.journal.preallocation`).
@@ -166,8 +166,8 @@ class ReadyLoop:
         * `send` is called with a `SlowSync` from another thread if the event loop is blocked. That needs idle
           connections, so no sync blocks the event loop while `is_sending` returns True.
         * `flush_responses` is called between two steps of one `step_nowait`.
-        * `write_mirror` is called before each journal sync, and returns whether it has started a write on the event
-          loop, which the sync must not block.
+        * `write_mirror` is called before each journal sync and while it limits commits, and returns whether it may have
+          started a write on the event loop, which a journal sync must not block.
         """
         self.is_on_hard_drive = False
         """Whether the member's drive seems to have platters, which may spin down. The member keeps this up to date."""
@@ -425,13 +425,17 @@ class ReadyLoop:
         before, self._commit_max = self._commit_max, index
         self._core.limit_commit_index(index)
         status = self._logic.status
-        if index > before and status.commit < status.last_index and not self._journal.dirty:
-            if self._is_only_voter and status.may_read:
+        if index > before and status.commit < status.last_index:
+            if not (self._is_only_voter and status.may_read):
+                self._wake.wake()
+            elif not self._journal.dirty:
                 self._logic.commit_as_sole_voter()
                 self._publish_status()
                 self.applier.advance_commit_index(self._logic.status.commit)
-            else:
-                self._wake.wake()
+
+    @property
+    def replicated_index(self) -> int:
+        return self._core.replicated_index
 
     def fail_uncommitted_commands(self) -> None:
         """Answer the commands that wait for the limit of the commit index to rise. Their outcome is unknown."""
@@ -475,7 +479,7 @@ class ReadyLoop:
             if reports.is_fit_to_lead:
                 _log.info("handing_over", reason="this member transfers its leadership to a member on an SSD")
             else:
-                reason = "this member is low on space or lagging, so it transfers leadership to another member"
+                reason = "this member is low on space, lags or lacks its mirror, so it transfers its leadership"
                 _log.warning("handing_over", reason=reason)
             self._wake.wake()
 
@@ -557,7 +561,7 @@ class ReadyLoop:
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish_status()
         self._handle_step_result(before, ready)
-        self._is_writing_mirror = ready.sync and self._write_mirror()
+        self._is_writing_mirror = (ready.sync or self._commit_max < ready.status.last_index) and self._write_mirror()
         for slot, message in ready.appends:
             self._send(slot, message)
         return ready

@@ -21,7 +21,15 @@ from cluster.local.settings import change_settings
 from cluster.local.setup import decode_host_config_backup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.journal.records import HEADER_BYTES
-from metaraft.mirror import drive, keeper, newer_state, synchronous, verification
+from metaraft.mirror import (
+    builder,
+    drive,
+    keeper,
+    newer_state,
+    renewal,
+    synchronous,
+    verification,
+)
 from metaraft.mirror.reader import find_mirrors
 from metaraft.mirror.writer import MirrorMetadata, write_mirror_metadata
 from metaraft.protocol.commands.disks import ChangeDisk
@@ -71,7 +79,7 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
     async with host_with(1) as host:
         mirror = await host.mirrored()
         file, good = mirror.base_file, list(mirror.entries())
-        size = file.stat().st_size
+        size = mirror.locate_log()[1] + mirror.read_last_record()[1].end
         await host.mirrored()
         await host.members.stop(1)
         flip(file, size + 50)
@@ -113,8 +121,8 @@ async def test_the_scrub_has_a_damaged_mirror_replaced(name):
 
 @pytest.mark.slow
 async def test_child_processes_copy_and_verify(monkeypatch):
-    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_database_to_mirror", COPY_BASE)
-    monkeypatch.setattr(keeper, "verify_mirror_in_child", verification.verify_mirror_in_child)
+    monkeypatch.setattr(builder.MirrorBuilder, "_copy_database_to_mirror", COPY_BASE)
+    monkeypatch.setattr(builder, "verify_mirror_in_child", verification.verify_mirror_in_child)
     async with host_with(1) as host:
         flip((await host.mirrored()).base_file, 9000)
         with pytest.raises(Corrupt, match="BLAKE3"):
@@ -131,8 +139,8 @@ async def test_a_cut_of_the_log_needs_no_new_base_but_entries_that_outgrow_it_do
         await until(lambda: host.member.journal.first_index > 1)
         await host.restart()
         assert await host.mirrored() == mirror
-        monkeypatch.setattr(keeper, "ENTRIES_BYTES_MIN", 0)
-        await until(lambda: mirror.base_file.stat().st_size < 200 * KIB)
+        monkeypatch.setattr(renewal, "ENTRIES_BYTES_MIN", 0)
+        await until(lambda: mirror.locate_log()[1] + mirror.read_last_record()[1].end < 200 * KIB)
         assert await host.mirrored() == mirror
 
 
@@ -157,7 +165,7 @@ async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
         await host.mirrored()
         await host.restart()
         assert await host.mirrored() == mirror
-        monkeypatch.setattr(keeper, "ERASURE_DELAY_S_MAX", 0.0)
+        monkeypatch.setattr(renewal, "ERASURE_DELAY_S_MAX", 0.0)
         await until(lambda: b"unwanted" not in mirror.base_file.read_bytes()[mirror.locate_log()[1] :])
         assert await host.mirrored() == mirror
 
@@ -177,12 +185,10 @@ async def test_only_an_erasure_during_the_copy_of_a_base_calls_for_another_one(e
     async with host_with(1) as host:
         await host.mirrored()
         await until(lambda: host.member.store.applied == host.member.journal.last_index)
-        old = host.member.mirror._current
+        old = host.member.mirror._active.current
         monkeypatch.setattr(DatabaseCopy, "write_to_file", write_beside_a_command)
-        monkeypatch.setattr(
-            keeper.MirrorKeeper, "_reason_for_new_full_copy", lambda *_: reasons.pop() if reasons else ""
-        )
-        new = await until(lambda: host.member.mirror._current, lambda found: found not in (old, None))
+        monkeypatch.setattr(keeper, "reason_for_new_base", lambda *_: reasons.pop() if reasons else "")
+        new = await until(lambda: host.member.mirror._active.current, lambda found: found not in (old, None))
         assert (new.metadata.erased_s is not None) == erases
 
 
@@ -200,8 +206,8 @@ async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, mon
     async with host_with(1) as host:
         mirror = await host.mirrored()
         with monkeypatch.context() as patch:
-            patch.setattr(f"{keeper.__name__}.{step}", stall)
-            patch.setattr(keeper.MirrorKeeper, "_reason_for_new_full_copy", lambda *_: "outgrown")
+            patch.setattr(f"{builder.__name__}.{step}", stall)
+            patch.setattr(keeper, "reason_for_new_base", lambda *_: "outgrown")
             await reached.wait()
             await host.change()
             await host.status(lambda one: one.last_index == host.member.journal.last_index)
@@ -240,7 +246,7 @@ async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
             await until(lambda: not mirror_folders(host.disk(1)))
 
 
-async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(drives):
+async def test_a_full_drive_refuses_no_change_of_a_disk_and_its_mirror_continues_later(drives):
     async with host_with(1) as host:
         mirror = await host.mirrored()
         drives.faults["chunk-1"] = OSError(errno.ENOSPC, "No space left on device")
@@ -297,7 +303,7 @@ async def test_a_drive_that_hangs_from_the_start_takes_one_thread_and_is_avoided
 
 
 async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypatch):
-    monkeypatch.setattr(keeper, "device_id_of", lambda _folder: "chunk-1")
+    monkeypatch.setattr("metaraft.mirror.host.device_id_of", lambda _folder: "chunk-1")
     async with host_with(1) as host:
         host.add_disk(2, "another")
         host.add_disk(3)
@@ -313,7 +319,7 @@ async def test_a_mirror_on_the_own_drive_frees_space_for_its_successor_and_moves
     def space(_, folder):
         return 1 << 30, 10 * MIB - sum(one.stat().st_size for one in folder.glob("mirrors/*[!l]/base"))
 
-    monkeypatch.setattr(keeper, "device_id_of", lambda _folder: "chunk-1")
+    monkeypatch.setattr("metaraft.mirror.host.device_id_of", lambda _folder: "chunk-1")
     async with host_with(1) as host:
         host.member.mirror.enable_repair_support(None)
         mirror = await host.mirrored()
@@ -350,9 +356,9 @@ async def test_a_mirror_on_the_own_drive_needs_no_setup_beside_a_copy_of_the_set
 ):
     (tmp_path / file).touch()
     async with host_with(0) as host:
-        host.member.mirror._device = "own"
+        host.member.mirror._host.device = "own"
         assert (
-            host.member.mirror._needs_host_settings(SimpleNamespace(device=device, resolved=tmp_path / "disk"))
+            host.member.mirror._host._needs_host_settings(SimpleNamespace(device=device, resolved=tmp_path / "disk"))
             == is_needed
         )
 
@@ -370,7 +376,7 @@ async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror
 
 
 async def test_the_mirror_of_a_previous_member_goes_and_that_of_a_previous_cluster_waits_for_the_resume(monkeypatch):
-    monkeypatch.setattr(keeper, "is_paused", lambda _rows: True)
+    monkeypatch.setattr("metaraft.mirror.host.is_paused", lambda _rows: True)
     async with host_with(1) as host:
         of_cluster = MirrorFolder(host.disk(1), "0", 1, "0" * 16, is_partial=False)
         of_member = of_cluster._replace(cluster_id=host.config.cluster_id, slot=4)
@@ -378,7 +384,7 @@ async def test_the_mirror_of_a_previous_member_goes_and_that_of_a_previous_clust
             folder.path.mkdir(parents=True)
         await until(lambda: not of_member.path.exists())
         assert (host.member.mirror.status().state, of_cluster.path.exists()) == ("current", True)
-        monkeypatch.setattr(keeper, "is_paused", lambda _rows: False)
+        monkeypatch.setattr("metaraft.mirror.host.is_paused", lambda _rows: False)
         await host.mirrored()
 
 

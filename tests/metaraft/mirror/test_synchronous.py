@@ -10,7 +10,7 @@ import trio
 
 from cluster.backoff import Backoff
 from cluster.errors import OutcomeUnknown, Unavailable
-from metaraft.mirror import drive, keeper, pair, synchronous
+from metaraft.mirror import drive, keeper, pair, pair_keeper, synchronous
 from metaraft.mirror.pair import PairLayout
 from metaraft.mirror.pair_records import Partner, find_complete_mirrors, read_partner, write_partner
 from metaraft.mirror.reader import find_mirrors
@@ -35,8 +35,8 @@ def drives(monkeypatch):
 def layouts(monkeypatch):
     """The last item is what the member sees of its server."""
     found = [PairLayout("chunk-0", "chunk-1")]
-    monkeypatch.setattr(keeper, "is_work_folder", lambda _base: True)
-    monkeypatch.setattr(keeper, "read_pair_layout", lambda *_: found[-1])
+    monkeypatch.setattr(pair_keeper, "is_work_folder", lambda _base: True)
+    monkeypatch.setattr(pair_keeper, "read_pair_layout", lambda *_: found[-1])
     return found
 
 
@@ -93,13 +93,13 @@ async def test_the_mirror_gets_an_entry_while_the_journal_syncs_it(monkeypatch):
 @pytest.mark.slow
 async def test_each_change_is_in_the_mirror_while_its_base_is_renewed(layouts, monkeypatch):
     async with paired_host() as host:
-        monkeypatch.setattr(keeper.MirrorKeeper, "_reason_for_new_full_copy", lambda *_: "outgrown")
+        monkeypatch.setattr(keeper, "reason_for_new_base", lambda *_: "outgrown")
         writers = set()
         while len(writers) < 4:
             await host.change()
             assert last_mirrored(host) == host.member.journal.last_index
             assert find_complete_mirrors(host.disk(1))
-            writers.add(host.member.mirror._current)
+            writers.add(host.member.mirror._active.current)
 
 
 async def test_a_complete_mirror_also_has_the_routine_entries_and_a_copy_is_not_complete(layouts, tmp_path):

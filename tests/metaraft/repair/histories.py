@@ -62,9 +62,8 @@ class History:
                         self.hashes[entry.index] = store.summarize().set_hash
                 journal.write_sync_proof_record()
         if is_mirrored and (old := self._stored):
-            end = writer._append_records(
-                self.mirror.path / "base", old.offset, old.header, old.end, entries, RecordKind.MARK
-            )
+            data, end = writer._encode_records(old.header, old.end, entries, RecordKind.MARK)
+            writer.write_durably_at(self.mirror.path / "base", old.offset + old.end.size, data)
             self._stored = old._replace(end=end)
 
     def renew(self):

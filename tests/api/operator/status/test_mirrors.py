@@ -10,7 +10,7 @@ from api.operator.admin.check.mirrors import check_mirrors
 from api.operator.status import mirrors
 from api.steward import stale_mirrors
 from cluster.mirror_folders import MirrorFolder
-from metaraft.mirror import keeper
+from metaraft.mirror import builder, inventory, keeper
 from metaraft.protocol.messages import Mended
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import watched
@@ -51,7 +51,7 @@ async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
         await may_copy.wait()
         return await copy(*arguments)
 
-    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_database_to_mirror", copy_later)
+    monkeypatch.setattr(builder.MirrorBuilder, "_copy_database_to_mirror", copy_later)
     async with watched(members=1) as w:
         await w.shows("degraded", 0, "meta-1 has no mirror of the metadata yet")
         may_copy.set()
@@ -77,7 +77,7 @@ async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
 
 async def test_the_steward_removes_unused_mirrors_only_from_a_host_without_a_member(monkeypatch):
     Drives(monkeypatch)
-    monkeypatch.setattr(keeper.MirrorKeeper, "_should_delete_mirror", lambda *_: False)
+    monkeypatch.setattr(inventory.MirrorInventory, "_should_delete_mirror", lambda *_, **__: False)
     monkeypatch.setattr(stale_mirrors, "reload_config", lambda config: config)
     async with watched(members=1) as w:
         used, config, apps = await mirror_folder(w), w.cluster.config, w.cluster.apps
