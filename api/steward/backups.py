@@ -3,12 +3,17 @@
 Every steward does this, with or without the lease, because a destination folder may exist on only one host. The
 metadata assigns a run to the first host that starts it, and a run whose host is lost expires
 (`metaraft.state.backups`).
+
+While the metadata accepts no changes, its clock stands still and no run is recorded. A backup is then due by this
+host's clock, and the process checks the date of the last run in the destination.
 """
 
+import math
 import os
 import socket
 import subprocess
 import sys
+import time
 from functools import partial
 
 import trio
@@ -22,9 +27,10 @@ from cluster.local.hosts import own_host_address
 from cluster.log import get_logger
 from cluster.process import make_parent_death_hook
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import MetaClient
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
+from metaraft.protocol.messages import MIRROR_UNAVAILABLE
 from metaraft.protocol.queries.backups import ListBackups
 
 POLL_S = 5.0
@@ -49,10 +55,12 @@ class ScheduledBackups:
     """The steward's worker that starts scheduled backups. The tasks that wait for the backup processes run in
     `nursery`."""
 
-    def __init__(self, config: Config, meta: Metadata, nursery: trio.Nursery) -> None:
+    def __init__(self, config: Config, meta: MetaClient, nursery: trio.Nursery) -> None:
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
+        self._status = meta.status
         self._nursery = nursery
+        self._read_only_due_at: dict[str, float] = {}  # by destination, when to try another unrecorded run
         self._busy: set[str] = set()
         # For each backup destination, the time of the last attempt to remove its old backups and to lock its files.
         self._upkeep_ms: dict[str, int] = {}
@@ -71,9 +79,14 @@ class ScheduledBackups:
             self._all_dated_right_at = trio.current_time()
         has_runs = any(record.good and record.good.full for record in found.records)
         tag = await trio.to_thread.run_sync(self._read_current_tag) if has_runs else ""
+        now_ms = max(found.now_ms, 1000 * time.time())
+        is_due = any(one.due_ms is not None and one.due_ms <= now_ms for one in found.records)
+        is_read_only = is_due and await self._is_metadata_read_only()
         for record in found.records:
             is_idle = record.running is None and record.destination not in self._busy
-            if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
+            if is_read_only and record.schedule is not None:
+                self._maybe_start_unrecorded_run(record, record.schedule.every_s)
+            elif is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
                 self._nursery.start_soon(self._run_backup_or_back_off, record, (found.now_ms - record.due_ms) / 1000)
             elif is_idle and record.is_schedule_ahead(found.now_ms):
@@ -95,6 +108,24 @@ class ScheduledBackups:
                 self._nursery.start_soon(self._run_backup_or_back_off, record, None)
         return POLL_S
 
+    async def _is_metadata_read_only(self) -> bool:
+        leaders = [one for one in await self._status() if one.role == "leader"]
+        return any(one.refusal in (MIRROR_UNAVAILABLE, "DriveReadOnly") for one in leaders)
+
+    def _maybe_start_unrecorded_run(self, record: BackupRecord, every_s: int) -> None:
+        async def run() -> None:
+            is_done = await self._run_backup_or_back_off(record, late_s)
+            self._read_only_due_at[name] = trio.current_time() + is_done * min(every_s, RETRY_MS_MAX / 1000)
+
+        name, late_s = record.destination, time.time() - (record.due_ms or 0) / 1000
+        if (
+            late_s >= 0
+            and name not in self._busy
+            and trio.current_time() >= self._read_only_due_at.get(name, -math.inf)
+        ):
+            self._busy.add(name)
+            self._nursery.start_soon(run)
+
     def _read_current_tag(self) -> str:
         """Return `current_tag`. The files are read only after a change, so that their drive can sleep. Blocks."""
         version = [file_version(self._config.host_file(name)) for name in _KEY_FILES]
@@ -109,19 +140,21 @@ class ScheduledBackups:
         last_ms = max(record.good.ended_ms, tried_ms if tried_ms <= now_ms + TOLERANCE_MS else 0)
         return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * MAINTENANCE_RETRY_S, last_ms - record.good.ended_ms))
 
-    async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float | None) -> None:
-        run = partial(self._run_backup_process, record, late_s)
+    async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float | None) -> bool:
+        """Return whether the backup process has run and has succeeded."""
+        run, is_done = partial(self._run_backup_process, record, late_s), False
         try:
-            await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
+            is_done = await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
         except (OSError, subprocess.CalledProcessError) as error:
             reason = error.output or str(error) if isinstance(error, subprocess.CalledProcessError) else str(error)
             _log.warning("backup_failed", destination=record.destination, reason=reason[-2000:])
             # Back off here, because a backup process that failed to start has recorded no backoff in the metadata.
             await trio.sleep(RETRY_MS / 1000)
         self._busy.remove(record.destination)
+        return is_done
 
-    def _run_backup_process(self, record: BackupRecord, late_s: float | None) -> None:
-        """Run the backup process and wait for it, unless this host should still leave the run to other hosts.
+    def _run_backup_process(self, record: BackupRecord, late_s: float | None) -> bool:
+        """Run the backup process, or return False if this host should still leave the run to other hosts.
 
         `late_s` is None if the process only has to store the cluster keys. Blocks; call it in a thread. The process is
         terminated when that thread exits.
@@ -134,6 +167,8 @@ class ScheduledBackups:
             subprocess.check_output(  # noqa: S603
                 command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=make_parent_death_hook()
             )
+            return True
+        return False
 
     def _must_store_keys(self, record: BackupRecord, host: str) -> bool:
         """Return whether the keys or the password have changed since this host wrote to a destination. A host that

@@ -59,12 +59,20 @@ class RecordedBackupRun:
         while self.revision:
             try:
                 await self.meta.commit(ReportBackup(self.destination, self.revision, self.progress))
-            except Unavailable, OutcomeUnknown:
+            except (Unavailable, OutcomeUnknown) as error:
+                if error.code == "DriveReadOnly" and await self._is_recorded_as_running():
+                    return  # the run cannot expire, because the cluster's clock stands still
                 if trio.current_time() > deadline:
                     raise
                 await trio.sleep(1)
             else:
                 return
+
+    async def _is_recorded_as_running(self) -> bool:
+        with contextlib.suppress(Unavailable):
+            run = (await find_backup_record(self.meta, self.destination)).running
+            return run is not None and run.revision == self.revision
+        return False
 
 
 async def find_backup_record(meta: MetaCalls, destination: str) -> BackupRecord:
@@ -119,12 +127,12 @@ async def run_recorded_backup[T](
 
     `work` must save the metadata itself. Errors from `work` and from `StartBackup` propagate. If the cluster ends the
     run, `work` is cancelled and Refused (BackupEnded) is raised. A cluster whose drives reject writes records
-    nothing, which is safe because it collects no garbage.
+    nothing, which is safe because it collects no garbage. `work` must then check that a `scheduled` run is due.
     """
     try:
         started = await meta.commit(StartBackup(destination, host or socket.gethostname(), full, scheduled))
     except Unavailable as error:
-        if scheduled or error.code not in ("DriveReadOnly", "NoSpace"):
+        if error.code != "DriveReadOnly" and (scheduled or error.code != "NoSpace"):
             raise
         return await work(RecordedBackupRun(meta, destination, 0))
     run = RecordedBackupRun(meta, destination, started.revision)

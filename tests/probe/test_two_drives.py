@@ -160,6 +160,27 @@ def test_the_other_drive_accepts_writes_once_the_lost_one_is_removed(folder, los
 
 
 @pytest.mark.simulated
+@pytest.mark.parametrize("lost", [0, 1])
+def test_a_scheduled_backup_runs_without_one_of_the_drives(folder, lost):
+    def runs():
+        return sorted((folder / "saved").glob("*/runs/*[0-9a-f]"))
+
+    folders = filled(folder)
+    with Server(*folders) as server:
+        trilith("backup", "add", folder / "saved", "--every=2m", "--dir", folders[0])
+        server.put(LATER)
+    unplug(folders[lost])
+    with Server(*folders) as server:
+        assert_serves_only_reads(server)
+        block_until(lambda: len(runs()) == 2, timeout_s=300, logs=server.findings)
+    with Server(*folders) as server:
+        time.sleep(30)
+        assert len(runs()) == 2, "a restart has repeated the run"
+        block_until(lambda: len(runs()) == 3, timeout_s=300, logs=server.findings)
+        trilith("backup", "check", folder / "saved", "--dir", folders[1 - lost])
+
+
+@pytest.mark.simulated
 def test_a_failover_pauses_nothing_but_a_copy_of_the_mirror_allows_none(folder):
     folders = filled(folder)
     shutil.copytree(folders[1], copy := folder / "copy")

@@ -122,10 +122,15 @@ def add_backup_run(
         if not has_runs:  # validate the destination first, so that a mistyped path is not recorded as a failed backup
             _require_valid_destination(cluster, destination_text)
         with _mark_backup_running(cluster, name, scheduled=scheduled) as record:
+            is_unchecked = scheduled and not record.revision  # the metadata could not decide whether the run is due
+            if is_unchecked and (before.schedule is None or cluster.call(cluster.admin.read_space).paused):
+                raise Refused("BackupNotDue", f"no backup to {name} is scheduled")
             scratch = _check_drive_and_get_temp_folder(config, name, has_runs=has_runs, force=force)
             opened = partial(open_destination, destination_text, scratch, config, secrets, progress)
             try:
                 with opened() as destination, _set_schedule_with_rollback(cluster, record, schedule, before.schedule):
+                    if is_unchecked and before.schedule:
+                        _require_last_run_older(destination, before.schedule.every_s)
                     run, earlier, has_keys = _write_run_under_lock(
                         cluster,
                         destination,
@@ -152,6 +157,14 @@ def add_backup_run(
                 cluster.call(cluster.admin.meta.commit, RecordBackupCleanupError(name, failure))
     is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
     return BackupResult(name, run, is_key_new, removal, failure, damaged, has_keys)
+
+
+def _require_last_run_older(destination: Destination, age_s: int) -> None:
+    """Raise Refused (BackupNotDue) if a run in the destination began within the last `age_s` seconds."""
+    now_s = time.time()
+    since, until = (time.strftime("%Y%m%d-%H%M%S", time.gmtime(one)) for one in (now_s - age_s + 1, now_s + 1))
+    if any(since <= name < until for name in destination.run_names()):
+        raise Refused("BackupNotDue", f"{destination.name} has a recent run")
 
 
 def _make_space(cluster: BlockingClusterConnection, opened: Opener, keep: int) -> None:
