@@ -198,3 +198,22 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
     wait(lambda: read_stored_variables(load(first / FILE_NAME)).keys() == {"MINIO_SCANNER_SPEED", "MINIO_SITE_REGION"})
     running.stop()
     assert three.run("cat", "photos/k") == content
+
+
+@pytest.mark.simulated
+def test_an_interrupted_host_add_is_finished_by_running_it_again(site, monkeypatch):
+    one, two, three = site.hosts(3)
+    (one.folder / "photos").mkdir(parents=True)
+    one.begin("server", one.folder).wait_for("Trilith is ready")
+    one.run("put", "-", "photos/k", input=random_bytes(100_000).hex())
+    add = ("host", "add", "--address", one.address)
+    with one.invitation(*add, is_used=False) as token:
+        join(token, two, options=())
+    wait(one.status, lambda found: "host add" in str(found["findings"]))
+    with monkeypatch.context() as patch:
+        patch.setattr("api.cli.hosts.invite.raise_to_three_copies", lambda _config: None)  # ends before its last step
+        with one.invitation(*add) as token:
+            join(token, three, options=())
+    wait(one.status, lambda found: "bucket set photos" in str(found["findings"]))
+    one.run(*add)
+    assert wait_safe(three)["bucket_copies"] == [3]

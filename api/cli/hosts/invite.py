@@ -10,7 +10,7 @@ from api.cli.local.host_options import pop_public_access_options, public_access_
 from api.cli.options import DurationType, dir_option, load_cluster_config
 from api.cli.output import print_message
 from api.host.first_start import client_connection_instructions
-from api.host.joining.copies import raise_to_three_copies, should_raise_copies
+from api.host.joining.copies import finish_interrupted_growth, raise_to_three_copies, should_raise_copies
 from api.host.joining.invite import FAULT_TOLERANT_HOSTS_MIN, invite_hosts
 from api.host.joining.opening import (
     check_options_for_remote_clients,
@@ -78,6 +78,8 @@ def invite(
     if access is not None:
         config = open_cluster_to_remote_clients(config, access)
         print_message(client_connection_instructions(config, own_host_address(config)))
+    if hosts is None and finish_interrupted_growth(config, 1 + len(other_host_addresses(config))):
+        return
     if hosts is None:
         hosts = max(1, FAULT_TOLERANT_HOSTS_MIN - 1 - len(other_host_addresses(config))) if address else 1
     may_gain = should_raise_copies(config) and 1 + len(other_host_addresses(config)) < FAULT_TOLERANT_HOSTS_MIN

@@ -17,7 +17,7 @@ from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
 from cluster.local.first_layout import was_created_by_server_command
-from cluster.local.server_layout import COPIES, change_layout
+from cluster.local.server_layout import COPIES, change_layout, should_grow_to_three_copies
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Replicated
 
@@ -27,6 +27,15 @@ MANUAL_COPIES_ADVICE = "run `trilith settings set copies=3`, and `trilith bucket
 def should_raise_copies(config: Config) -> bool:
     """Return whether the cluster's default number of replicas is raised to three when its third host joins."""
     return config.copies < COPIES and was_created_by_server_command(config)
+
+
+def finish_interrupted_growth(config: Config, hosts: int) -> bool:
+    """Run `raise_to_three_copies` if the third host of a server has joined without it, and return whether it had to.
+    `hosts` is the current number of hosts."""
+    if is_due := should_grow_to_three_copies(config) and hosts >= COPIES:
+        print_message("three hosts have joined already; finishing the interrupted `trilith host add`")
+        raise_to_three_copies(config)
+    return is_due
 
 
 def raise_to_three_copies(config: Config) -> None:
