@@ -38,6 +38,7 @@ from cluster.tasks import leaf_exceptions
 from cluster.volumes import missing_durability_error
 from cluster.work_folder import server_folders
 from metaraft.backup.restore import restore_member_from_backup
+from metaraft.protocol.messages import NOT_REPAIRED
 from metaraft.raft.log import LostEntries
 from metaraft.repair.start import (
     has_single_member,
@@ -50,6 +51,7 @@ from metaraft.server.crash_marker import check_last_crash, enable_crash_marker
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import MemberRemoved, MemberRetired
 from metaraft.server.peer_histories import ForkDetected
+from metaraft.server.successor_watch import refuse_if_recovered_elsewhere
 from metaraft.server.unwritable import find_transient_drive_fault, run_read_only_member
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.state.machine import UnknownMeaning
@@ -99,6 +101,7 @@ def main() -> int:
             with translate_disk_errors():
                 verify_database(config, node)
         else:
+            refuse_if_recovered_elsewhere(config.path(node.directory))
             use_single_malloc_arena()
             return _run_member_with_read_only_fallback(config, node)
     except Exception as error:  # noqa: BLE001 - every error is turned into an exit code and a log line
@@ -134,7 +137,7 @@ def _describe_damage(error: Exception) -> str:
     """
     for failure in leaf_exceptions(error):
         match failure.__cause__ if isinstance(failure, DiskFailed) else None:
-            case Corrupt(code=code) if code != "NotMended":
+            case Corrupt(code=code) if code != NOT_REPAIRED:
                 return str(failure)
             case OSError(errno=errno.ENOENT):
                 return str(failure)

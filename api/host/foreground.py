@@ -42,6 +42,7 @@ from cluster.master_key import offer_master_key, supplied_master_key
 from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
 from cluster.process import release_freed_memory
 lazy from api.host.new_address import finish_address_change
+lazy from metaraft.mirror.key_copies import restore_missing_key_file
 
 READY_TIMEOUT_S = 120.0  # a slower start prints a warning, but continues
 _STATUS_TIMEOUT_S = 5.0  # timeout of one status request
@@ -451,4 +452,6 @@ def check_host_can_start(cluster_config: Config, config: Config) -> None:
     if config.api:
         # The result is unused; the call only checks that the root key can be read.
         local_root_connection_settings(config, "http:")
-        read_cluster_key(config.path(config.identity.cluster_key))
+        if not (key_file := config.path(config.identity.cluster_key)).exists() and restore_missing_key_file(config):
+            print_message(f"{key_file} was missing, and was restored from the data drives")
+        read_cluster_key(key_file)

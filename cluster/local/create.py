@@ -71,6 +71,7 @@ from cluster.ports import (
 from cluster.process import make_parent_death_hook
 from cluster.twin_files import FORMAT_NAME, duplicate_file_paths, find_disks_in_subfolders, has_format_file
 from cluster.volumes import describe_missing_durability
+lazy from cluster.successors import make_successor_id
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
@@ -116,7 +117,7 @@ class RestoreSource:
     """The source of a restored cluster: a verified backup of the old cluster's metadata, and details of that cluster.
 
     The old key files are set only if the new cluster is to use them. The settings come from `setup`, the backed-up
-    configuration of a host.
+    configuration of a host. After a recovery, the old cluster must stop (`cluster.successors`).
     """
 
     snapshot: Path
@@ -124,6 +125,7 @@ class RestoreSource:
     cluster_key: Path | None = None
     credentials: Path | None = None
     setup: HostConfigBackup | None = None
+    is_recovery: bool = False
 
     @property
     def secrets(self) -> Secrets:
@@ -303,7 +305,12 @@ def _node_folders(shape: ClusterOptions, origin: RestoreSource | None) -> Iterat
 
 def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource | None) -> Config:
     old_disks = 0 if origin is None else len(origin.restored.disks)
-    cluster_id = secrets.token_hex(16)
+    if origin is not None and origin.is_recovery and origin.cluster_key is not None:
+        cluster_id = make_successor_id(
+            origin.restored.snapshot.cluster_id, identity.read_cluster_keys(origin.cluster_key)
+        )
+    else:
+        cluster_id = secrets.token_hex(16)
     names = list(_node_folders(shape, origin))
     members, chunkds = names[: shape.members], names[shape.members :]
     if shape.transport == "unix":

@@ -9,6 +9,8 @@ from pathlib import Path
 from cluster.host_files import is_server_folder
 from cluster.work_folder import INNER_NAME, persistent_cluster_folder
 
+_JOIN_RECOVERED_CLUSTER = "run `trilith host add` there, and run the command that it prints here"
+
 
 def trilith_executable() -> str:
     """Return the name by which a shell can run `trilith`: the bare name if it is in PATH, or else the full path."""
@@ -76,7 +78,11 @@ def recover_command(
 def other_cluster_advice(host: str) -> str:
     """Return the advice for the case that a node of another cluster responds at a member's address."""
     return (
-        f"{host} runs another cluster. If that cluster was recovered from this one, keep clients away from this host, "
-        "run `trilith host add` there, and run the command that it prints here. "
+        f"{host} runs another cluster. If that cluster was recovered from this one, {_JOIN_RECOVERED_CLUSTER}. "
         "Otherwise see `trilith host replace --help`"
     )
+
+
+def recovered_cluster_advice(host: str) -> str:
+    """Return the advice for a host that has found the cluster which a recovery has made from its own."""
+    return f"{host} runs another cluster, which was recovered from this one and replaces it: {_JOIN_RECOVERED_CLUSTER}"

@@ -1,7 +1,8 @@
 """Chooses the drives of the members of a new single-machine cluster. `trilith server` has the planner for that.
 
-A write is acknowledged when a majority of the members has synced it, and a mirror follows a second later. So the loss
-of a drive that has a majority of the members would lose acknowledged writes.
+Members on one drive lose no write either, but each write then waits for the leader's mirror
+(`metaraft.mirror.synchronous`). On three drives, the members sync in parallel, and a slow or hanging drive delays
+nothing.
 """
 
 import os

@@ -32,6 +32,7 @@ from metaraft.mirror.builder import MirrorBuilder
 from metaraft.mirror.drive import MirrorDrive
 from metaraft.mirror.host import DRIVE_SCAN_INTERVAL_S, MirrorHost
 from metaraft.mirror.inventory import MirrorInventory
+from metaraft.mirror.key_copies import KeyCopyKeeper
 from metaraft.mirror.pair import MirrorPair
 from metaraft.mirror.pair_keeper import PairKeeper
 from metaraft.mirror.placement import CandidateDisk, choose_mirror_disk
@@ -86,6 +87,7 @@ class MirrorKeeper:
             on_late=self._move_hanging_mirror,
         )
         inventory = self._inventory = MirrorInventory(host, active, self.pair)
+        self._key_copies = KeyCopyKeeper(host)
         self._builder = MirrorBuilder(host, active, inventory, copier, self._read_settings)
         self._pairing = PairKeeper(
             host,
@@ -205,6 +207,7 @@ class MirrorKeeper:
                 await self._pairing.read_layout()
                 await self._read_settings()
                 await self._host.read_disk_states()
+                await self._key_copies.update_plan()
                 self._update_mirror_placement()
                 self._pairing.wake()
                 await (
@@ -385,6 +388,7 @@ class MirrorKeeper:
                     self._host.unread.discard(drive)
                     self._on_mirror_changed()
                 self._on_change()
+                await self._key_copies.update_drive(drive)
                 await self._inventory.persist_newer_mirror_flags(drive)
                 await self._inventory.remove_stale_mirrors(drive, folders, lambda: self._state, self._has_quorum)
             except (TrilithError, OSError) as error:

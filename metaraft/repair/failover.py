@@ -18,7 +18,7 @@ from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.mirror.pair_records import CompleteMirror, find_complete_mirrors, record_failover, unmark_complete
 from metaraft.mirror.reader import Mirror
-from metaraft.protocol.messages import Mended
+from metaraft.protocol.messages import NOT_REPAIRED, Mended
 from metaraft.repair.install import create_rebuilt_journal
 from metaraft.repair.surviving_files import SurvivingFiles
 from metaraft.storage.filesystem import disable_copy_on_write
@@ -33,13 +33,13 @@ _log = get_logger("metaraft")
 def maybe_fail_over(config: Config, node: MemberConfig) -> None:
     """Create the folder of a member that has none from a complete mirror on a disk beside it, if there is one.
 
-    Raises Corrupt (NotMended) if the mirror is damaged or lists other members, Unavailable if the build is killed,
+    Raises Corrupt (`NOT_REPAIRED`) if the mirror is damaged or lists other members, Unavailable if the build is killed,
     UnknownMeaning if a later release wrote the log, and OSError if the drive fails.
     """
     folder = config.path(node.directory)
     if (source := _find_source(config, node, folder)) is None:
         return
-    _log.warning("mending", reason=_CAUSE)
+    _log.warning("failover_started", reason=_CAUSE)
     draft = folder.with_name(f".{folder.name}.failover")
     shutil.rmtree(draft, ignore_errors=True)
     try:
@@ -49,7 +49,7 @@ def maybe_fail_over(config: Config, node: MemberConfig) -> None:
     finally:
         shutil.rmtree(draft, ignore_errors=True)
     unmark_complete(source.folder)
-    _log.warning("mended", reason=repaired.describe(node.name))
+    _log.warning("failover_finished", reason=repaired.describe(node.name))
 
 
 def _find_source(config: Config, node: MemberConfig, folder: Path) -> CompleteMirror | None:
@@ -74,12 +74,12 @@ def _build_member(config: Config, node: MemberConfig, source: CompleteMirror, dr
     try:
         _, last = mirror.read_last_record()
     except Corrupt as error:
-        raise Corrupt("NotMended", f"{_CAUSE}; {error.message}") from error
+        raise Corrupt(NOT_REPAIRED, f"{_CAUSE}; {error.message}") from error
     whole = next((one for one in surviving.list_rebuild_candidates() if one.route.end.entry == last.index), None)
     if whole is None or (built := surviving.build_database(whole, draft / "store")) is None:
-        raise Corrupt("NotMended", "; ".join([_CAUSE, f"the mirror {mirror.folder} is damaged", *surviving.faults]))
+        raise Corrupt(NOT_REPAIRED, "; ".join([_CAUSE, f"the mirror {mirror.folder} is damaged", *surviving.faults]))
     if built.membership.assignments.keys() != {node.slot}:
-        raise Corrupt("NotMended", f"{_CAUSE}; the metadata lists other members, which may have newer changes")
+        raise Corrupt(NOT_REPAIRED, f"{_CAUSE}; the metadata lists other members, which may have newer changes")
     incarnation, end = built.membership.assignments[node.slot].incarnation, whole.route.end
     create_rebuilt_journal(draft, config, node.slot, incarnation, end, max(end.term, last.term) + 1)
     with database_file_path(draft).open("rb") as file:

@@ -17,7 +17,7 @@ from cluster.config import Config, MemberConfig
 from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.protocol.addresses import local_member_slots
-from metaraft.protocol.messages import Mended
+from metaraft.protocol.messages import NOT_REPAIRED, Mended
 from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.rebuild.logs import LogPosition, RaftHistoryEvidence, ScannedLog, join_spans_into_continuous_log
 from metaraft.rebuild.routes import ReplayableLogRange
@@ -53,7 +53,7 @@ def repair_members(
     """Rebuild the members' files with the newest state that the surviving files can produce.
 
     With `only_extends`, nothing changes unless the surviving files have later log entries that continue the first
-    member's journal. Raises Corrupt (NotMended) if no acceptable state exists, Unavailable if a check cannot run,
+    member's journal. Raises Corrupt (`NOT_REPAIRED`) if no acceptable state exists, Unavailable if a check cannot run,
     UnknownMeaning if a later release wrote the log, and OSError if a drive fails.
     """
     surviving, members = _collect_surviving_files(config, members)
@@ -81,7 +81,7 @@ def repair_members(
         if len(local_voters) < built.membership.majority or assigned.keys() - local_member_slots(
             config, built.membership
         ):
-            raise Corrupt("NotMended", f"{cause}; the metadata lists other members, which may have newer changes")
+            raise Corrupt(NOT_REPAIRED, f"{cause}; the metadata lists other members, which may have newer changes")
         repaired = Mended(
             _now_ms(), cause, best.sources, _describe_missing_changes(route, built, surviving, members), is_copy
         )
@@ -223,7 +223,7 @@ def _build_first_usable_candidate(
         if (built := surviving.build_database(one, folder / DRAFT_FOLDER / "store")) is not None:
             return one, built
     raise Corrupt(
-        "NotMended", "; ".join([cause, "no copy of the metadata is intact and up to date", *surviving.faults])
+        NOT_REPAIRED, "; ".join([cause, "no copy of the metadata is intact and up to date", *surviving.faults])
     )
 
 

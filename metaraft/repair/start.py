@@ -30,7 +30,7 @@ from cluster.linux import fcntl
 from cluster.log import get_logger
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S
 from metaraft.protocol.addresses import config_with_membership, load_cached_membership, local_member_slots
-from metaraft.protocol.messages import Mended
+from metaraft.protocol.messages import NOT_REPAIRED, Mended
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
 from metaraft.repair.copies import mark_server_if_copied
@@ -230,7 +230,7 @@ def _handle_unwritable_drive(config: Config, folder: Path, damage: str) -> Itera
                 if error.errno == errno.EROFS
                 else f"once this error is fixed: {error}"
             )
-            raise Corrupt("NotMended", f"{damage}; the member can repair its files {remedy}") from error
+            raise Corrupt(NOT_REPAIRED, f"{damage}; the member can repair its files {remedy}") from error
 
 
 # ---- all members of a host

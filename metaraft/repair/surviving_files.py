@@ -19,6 +19,7 @@ from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S, error_message
 from metaraft.mirror.reader import Mirror
+from metaraft.protocol.messages import NOT_REPAIRED
 from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.raft.membership import Membership
 from metaraft.rebuild.isolation import run_in_child_process
@@ -95,7 +96,7 @@ class SurvivingFiles:
         """Add the mirrors on all responding drives, except those whose log history conflicts with that of the members
         or of most mirrors.
 
-        Raises Corrupt (NotMended) if conflicting histories are backed by equally many sources.
+        Raises Corrupt (`NOT_REPAIRED`) if conflicting histories are backed by equally many sources.
         """
         found: list[tuple[Mirror, RaftHistoryEvidence]] = []
         for disk in local_nodes_only(self.config).chunkd:
@@ -179,7 +180,7 @@ def conflicting_histories_error(traces: Sequence[RaftHistoryEvidence]) -> Corrup
     """Build the error for sources of metadata whose log histories conflict, when no history is backed by more sources
     than the others."""
     names = " and ".join(one.log.source for one in traces)
-    return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
+    return Corrupt(NOT_REPAIRED, f"{names} have different histories, because a copy of the cluster has run on its own")
 
 
 def _build_database_in_process(config: Config, candidate: RebuildCandidate, folder: Path) -> RebuiltDatabase:

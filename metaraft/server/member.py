@@ -81,6 +81,7 @@ from metaraft.server.registry_copy import send_host_keys, sync_key_registry_to_h
 from metaraft.server.slowdown import DatabaseCopyThrottle
 from metaraft.server.standbys import StandbyServer
 from metaraft.server.start_wait import StartMarker, StartWait, skip_start_wait
+from metaraft.server.successor_watch import watch_for_successor
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish_snapshot_install
@@ -259,8 +260,8 @@ class Member:
 
         Raises, in exception groups: DiskFailed if the drive fails; BrokenInvariant or LostEntries if Raft's guarantees
         are violated; StateDiverged if the rows differ from the other members' rows; ForkDetected if a majority has
-        another history; MemberRetired if the member was replaced or removed; and RestartToInstall if a restart must
-        install a snapshot.
+        another history; MemberRetired if the member was replaced or removed; Refused if a recovery has replaced the
+        cluster; and RestartToInstall if a restart must install a snapshot.
         """
         config, node = self._config, self._node
         with translate_disk_errors():  # a mismatch between journal and database is reported as a disk failure
@@ -354,6 +355,7 @@ class Member:
                 listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._run_maintenance)
                 nursery.start_soon(self._start_wait.keep_marker_updated)
+                nursery.start_soon(watch_for_successor, config, self._directory, self._channels)
                 nursery.start_soon(sync_key_registry_to_host, self.store, self._me)
                 nursery.start_soon(
                     scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._record_scrub_time

@@ -119,7 +119,7 @@ class Operator:
                 self.put(1, BUCKETS[number % len(BUCKETS)], f"later-{number}", 20_000)
 
         def is_mirrored():
-            mirrors = self.hosts[1].folder.parent.glob("mnt-?/mirrors/*")
+            mirrors = self.hosts[1].folder.parent.glob("mnt-?/mirrors/*/")
             return any(b"later-" in (one / "base").read_bytes() for one in mirrors if one.suffix != ".partial")
 
         with load_in_threads(write, pause_s=0.3 if IS_SEEDED else 0.05):

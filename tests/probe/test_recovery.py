@@ -43,12 +43,23 @@ def test_one_machine_comes_back_from_its_data_drives(operator):
         operator.lose_system_drives(1)
     recover, resume = commands("The system drive is lost")
     printed = named_recovery(operator.type(1, PLAIN_UP, 1))
-    assert operator.words(1, printed) == operator.words(*recover)[:-2]
-    report = operator.type(*recover)
+    assert operator.words(1, printed) == operator.words(*recover)
+    operator.type(*recover)
     operator.type(*resume)
     assert operator.put(1, "coded", "afterwards", 1_500_000)
-    operator.compare(1, report)
+    operator.compare(1, "")
     operator.hosts[1].wait_ok()
+
+
+@pytest.mark.simulated
+def test_members_on_the_system_drive_lose_no_write_and_no_key_with_it(operator):
+    operator.create(1, f"{PLAIN_UP} --member-dir /srv/trilith")
+    operator.hosts[1].run("cluster-key", "rotate")
+    with operator.writing():
+        operator.lose_system_drives(1)
+    for line in commands("The system drive is lost"):
+        operator.type(*line)
+    operator.compare(1, "")
 
 
 @pytest.mark.simulated
@@ -81,17 +92,23 @@ def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(opera
     assert operator.hosts[3].status()["wrong_zones"] == []
     operator.compare(3, report, but=lost)
 
+    up, advice = "trilith up /srv/trilith --detach", f"{operator.hosts[3].address} runs another cluster"
+    operator.type(3, "trilith down /srv/trilith")  # without contact, the old hosts cannot know of the recovery
     for host in (1, 2):
-        assert f"{operator.hosts[3].address} runs another cluster" in operator.type(
-            host, "trilith up /srv/trilith --detach", 5, 8
-        )
+        operator.type(host, up, 0, 5, 8)
     wait(lambda: operator.hosts[1].status()["leader"])
     operator.hosts[1].run("rm", "plain/first-1500000")
+    operator.type(3, up, 0, 5, 8)
+    for host in (1, 2):
+        wait(operator.hosts[host].status, lambda found: not any(one["up"] for one in found["members"]))
+        assert operator.hosts[host].status()["state"] == "unavailable"
+        wait(operator.hosts[host].status, lambda found: advice in str(found["findings"]))
+        assert operator.s3(host)("GET", "/plain/first-100").status == 503
+    operator.type(2, "trilith down /srv/trilith")
+    assert f"{advice}, which was recovered from this one" in operator.type(2, up, 1, 5, 8)
     assert [one["host"] for one in operator.hosts[3].status()["members"]] == [operator.hosts[3].address]
     assert sum(one["up"] for one in operator.hosts[3].status()["chunkds"]) == 2
     with operator.inviting(*invite) as join:
-        assert "HasQuorum" in join(*joins[0], 1)
-        operator.type(1, "trilith down /srv/trilith")
         assert "NewerState" in join(*joins[0], 1)
         for host, line in joins:
             join(host, f"{line} --discard-newer")

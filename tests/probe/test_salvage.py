@@ -61,7 +61,7 @@ def test_an_older_image_of_the_system_drive_serves_and_frees_nothing(case):
         (system / "image").rename(folder)
         use_long_timeouts(folder, horizon_s=0.5, trash_s=0.0)
         if case == "late":
-            for mirror in disks[1].glob("mirrors/*"):
+            for mirror in disks[1].glob("mirrors/*/"):
                 mirror.rename(disks[0] / "mirrors" / mirror.name)
             disks[0].rename(drives / "away")
             with started(folder, code=None) as (http, _):

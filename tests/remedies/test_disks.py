@@ -23,6 +23,7 @@ from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from metaraft.members.replace import MemberReplacement
+from metaraft.mirror.reader import find_mirrors
 from tests.api.chunk_daemons import replace_put
 from tests.driver import OPEN, Site, wait
 from tests.driver.drives import leave_upload
@@ -440,7 +441,8 @@ def test_the_folders_of_the_members_are_set_back(site):
     site.put("mirrored")
     time.sleep(3)
     first = min(site.folder.parent.glob("*/disk/mirrors/*.1.*/base"))
-    size, body = first.stat().st_size, site.put("later")
+    [mirror] = [one for one in find_mirrors(first.parents[2]) if one.base_file == first]
+    size, body = mirror.locate_log()[1] + mirror.read_last_record()[1].end, site.put("later")
     time.sleep(3)
     with site.stopped():
         first.write_bytes(first.read_bytes()[:size])  # a follower may not learn of the last commit

@@ -38,6 +38,7 @@ from cluster.local.key_wrapping import unwrap_host
 from cluster.local.sections import lock_file_for_change
 from cluster.ports import parse_listen_address
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
+from metaraft.mirror.key_copies import wait_for_key_copies
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
@@ -131,6 +132,7 @@ def rotate(directory: str | None) -> None:
         else:
             # The key file may have just been copied to this host, so the API processes may not have loaded it yet.
             sharing.publish_local_files(CLUSTER_KEY)
+        wait_for_key_copies(config)
         keys = keys.with_next_key_activated(datetime.now(UTC))
         write_cluster_keys(file, keys)
         sharing.publish_local_files(CLUSTER_KEY)

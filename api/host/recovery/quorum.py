@@ -4,23 +4,17 @@ This needs no keys, which may have been lost with the system drive: a TLS server
 checks the client's, and the certificate's issuer identifies the cluster.
 """
 
-import socket
-import ssl
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-
-from cryptography import x509
 
 from api.host.recovery.surviving_files import SurvivingFiles
 from cluster.config import Address, Config, UnixAddress
 from cluster.identity import CA_NAME_PREFIX
 from cluster.ports import is_address_in_use, routable_host_of
+from cluster.successors import read_certificate_issuer
 from metaraft.protocol.addresses import config_with_membership, dial_address, load_cached_membership
 from metaraft.storage.member_folder import initial_membership
-
-_CONNECT_TIMEOUT_S = 5.0
-"""How long a connection to a metadata member may take."""
 
 
 @dataclass(frozen=True)
@@ -66,15 +60,7 @@ def _node_belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
     """Return whether the node at an address belongs to the cluster, or None if no node responds."""
     if isinstance(endpoint, UnixAddress):
         return is_address_in_use(endpoint) or None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, because no data is sent
-    try:
-        with (
-            socket.create_connection((endpoint.host, endpoint.port), _CONNECT_TIMEOUT_S) as plain,
-            context.wrap_socket(plain) as tls,
-        ):
-            issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
-    except OSError, ValueError:
+    if (issuer := read_certificate_issuer(endpoint)) is None:
         return None
     # A CA supplied by the operator does not include the cluster id in its name, so assume that the node belongs to this
     # cluster.

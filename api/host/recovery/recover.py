@@ -47,7 +47,7 @@ from api.host.recovery.surviving_files import (
     require_folders_unused,
 )
 from cluster.config import Identity
-from cluster.disk import lock_folder
+from cluster.disk import lock_folder, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import (
     Credentials,
@@ -70,6 +70,7 @@ from cluster.local.sudo import readable_input_path, require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
 from cluster.local.takeover import refuse_partial_minio_import
 from cluster.ports import require_reachable_name
+from metaraft.mirror.key_copies import rebuild_key_file
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
 from metaraft.recovery.sources import MetadataSource, examine_source, verify_member
 from metaraft.rows.access import decode_user
@@ -289,6 +290,7 @@ def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallba
         choose_key_file(found, options.cluster_key_file, "cluster_key"),
         choose_key_file(found, options.credentials_file, "credentials"),
     )
+    key = key or _rebuild_cluster_key(found)
     for read, file in ((read_cluster_keys, key), (read_credentials, root)):
         if file is not None:
             read(file)
@@ -316,6 +318,19 @@ def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallba
         steps.store_plan_and_keys(folder, plan, findings.key_file, root or _replace_lost_root_key(findings))
         steps.run_recovery_steps(folder, plan)
     return plan
+
+
+def _rebuild_cluster_key(found: SurvivingFiles) -> Path | None:
+    """Return a file with the cluster key that the data drives have, or None."""
+    if not (content := rebuild_key_file((path, one.cluster_id) for path, one in found.disks.items())):
+        return None
+    write_file(file := found.folder / RECOVERY_FOLDER / "rebuilt.key", content, 0o600)
+    try:
+        read_cluster_keys(file)
+    except Refused as error:  # without the master key, a backup may still supply the cluster key
+        print_message(f"the cluster key on the data drives cannot be used: {error.message}")
+        return None
+    return file
 
 
 def _examine_surviving_files(

@@ -116,7 +116,8 @@ def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
             work / name if (work / name).exists() else None
             for name in (_DEFAULT_IDENTITY.cluster_key, _DEFAULT_IDENTITY.credentials)
         )
-        initialize_cluster(folder, plan.shape, RestoreSource(work / METADATA_FILE, plan.facts, key, root, setup))
+        source = RestoreSource(work / METADATA_FILE, plan.facts, key, root, setup, is_recovery=True)
+        initialize_cluster(folder, plan.shape, source)
     if setup is not None:
         _restore_tls_settings(folder, setup)
     for disk in plan.disks:

@@ -47,6 +47,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         *survey.memory.drives.values(),
         *(site.drive for site in HardwareLayout.from_registered_disks(space, survey.nodes).sites),
     }
+    is_copied = len(drives - {"", drive}) == 1 and survey.config.mirror.enabled  # see `metaraft.mirror.key_copies`
     unreadable = sum(one.unreadable_object_count for one in found)
     states = await survey.keys.check_keys(found)
     survey.facts.encryption = facts = EncryptionFacts(
@@ -56,7 +57,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         outdated=sum(one.outdated_key_use_count for one in found),
         unreadable=unreadable,
         problems=states.problems,
-        cluster_key_on_data_drive=not master_id and (is_in_each_folder or (bool(drive) and drive in drives)),
+        cluster_key_on_data_drive=not master_id
+        and (is_in_each_folder or (bool(drive) and (drive in drives or is_copied))),
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")

@@ -70,6 +70,11 @@ _RUNNING_MEMBERS: tuple[MetricDefinition[MemberFacts], ...] = (
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the loss of the quorum, each faulty member, and the member metrics."""
+    _report_availability(survey, report)
+    _report_each_member(survey, report)
+
+
+def _report_availability(survey: StatusInputs, report: SectionReport) -> None:
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
     if survey.is_upgrading or survey.is_outdated:
@@ -97,6 +102,14 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     elif _members_lack_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
         report.add("unavailable", f"{who} free space, so changes that need space are refused")
+    elif leaders and (mirror := leaders[0].mirror) and mirror.refuses_changes and mirror.state == "failed":
+        text = "only reads and deletes work until a second drive has a mirror of the metadata again"
+        report.add("degraded" if mirror.building else "unavailable", text, is_effect=True)
+
+
+def _report_each_member(survey: StatusInputs, report: SectionReport) -> None:
+    facts = survey.facts
+    leaders = [one for one in facts.members if one.name == facts.leader]
     _report_metadata_scrub_period(survey, report)
     differing = {slot for one in survey.members for slot in one.differing}
     forks = _report_forks_and_rollbacks(survey, report)

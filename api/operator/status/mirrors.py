@@ -26,9 +26,6 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     for member in members:
         if member.mirror is not None:
             _report_mirror_faults(member, member.mirror, report)
-    if (own := mirrors.get(survey.facts.leader or "")) and own.refuses_changes and own.state == "failed":
-        text = "only reads and deletes work until a second drive has a mirror of the metadata again"
-        report.add("degraded" if own.building else "unavailable", text, is_effect=True)
     _report_newer_metadata_on_drives(survey, report)
     names = group_by(list(mirrors), lambda name: mirrors[name].state)
     current = {name: mirrors[name] for name in names.get("current", ())}

@@ -1,22 +1,31 @@
 """The status, the check and the steward know the mirrors of the metadata."""
 
+import errno
 import threading
 import time
 from pathlib import Path
 
+import pytest
 import trio
 
 from api.operator.admin.check.mirrors import check_mirrors
 from api.operator.status import mirrors
 from api.steward import stale_mirrors
+from cluster.errors import OutcomeUnknown
 from cluster.mirror_folders import MirrorFolder
 from metaraft.mirror import builder, inventory, keeper
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import Mended
+from metaraft.protocol.model import Replicated
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import watched
-from tests.metaraft.cluster import client_of
+from tests.metaraft.cluster import client_of, soon
 from tests.metaraft.mirror.drives import Drives
 from tests.polling import until
+
+
+def only_first_disk_apart(folder):
+    return "other" if folder.name == "chunk-1" else "system"
 
 
 async def mirror_folder(w):
@@ -45,6 +54,8 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_re
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
     drives = Drives(monkeypatch)
+    # With another drive, the mirror would move.
+    monkeypatch.setattr("metaraft.mirror.drive.device_id_of", only_first_disk_apart)
     copy, may_copy = drives._copy_database_to_mirror, trio.Event()
 
     async def copy_later(_keeper, *arguments):
@@ -62,6 +73,18 @@ async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
         await w.shows("degraded", 0, "the drive of chunk-1 is slow or hangs")
         assert value(await scrape(w.cluster), "trilith_mirror_lag_seconds", member="meta-1") >= 0.3
         drives.heal()
+
+
+async def test_a_cluster_whose_mirror_has_no_space_says_that_only_deletes_work(monkeypatch):
+    drives = Drives(monkeypatch)
+    monkeypatch.setattr("metaraft.mirror.drive.device_id_of", only_first_disk_apart)
+    async with watched(members=1) as w, client_of(w.cluster.config, "operator") as meta:
+        await mirror_folder(w)
+        drives.faults["chunk-1"] = OSError(errno.ENOSPC, "No space left on device")
+        with pytest.raises(OutcomeUnknown):
+            await meta.commit(CreateBucket("more", "owner", Replicated(1)), deadline=soon())
+        facts = await until(w.facts, lambda facts: facts["state"] == "unavailable")
+        assert "only reads and deletes work" in str(facts["findings"])
 
 
 async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
