@@ -201,7 +201,7 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
 
 
 @pytest.mark.simulated
-def test_an_interrupted_host_add_is_finished_by_running_it_again(site, monkeypatch):
+def test_an_interrupted_host_add_is_finished_by_running_it_again(site):
     one, two, three = site.hosts(3)
     (one.folder / "photos").mkdir(parents=True)
     one.begin("server", one.folder).wait_for("Trilith is ready")
@@ -210,7 +210,7 @@ def test_an_interrupted_host_add_is_finished_by_running_it_again(site, monkeypat
     with one.invitation(*add, is_used=False) as token:
         join(token, two, options=())
     wait(one.status, lambda found: "host add" in str(found["findings"]))
-    with monkeypatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr("api.cli.hosts.invite.raise_to_three_copies", lambda _config: None)  # ends before its last step
         with one.invitation(*add) as token:
             join(token, three, options=())

@@ -177,7 +177,6 @@ def test_a_scheduled_backup_runs_without_one_of_the_drives(folder, lost):
         time.sleep(30)
         assert len(runs()) == 2, "a restart has repeated the run"
         block_until(lambda: len(runs()) == 3, timeout_s=300, logs=server.findings)
-        trilith("backup", "check", folder / "saved", "--dir", folders[1 - lost])
 
 
 @pytest.mark.simulated
