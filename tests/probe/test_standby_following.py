@@ -131,6 +131,12 @@ def test_a_standby_that_has_missed_a_cluster_key_never_has_a_state_that_needs_it
     assert ("previous" in second.run("cluster-key", "list")) != has_caught_up
 
 
+def test_a_standby_refuses_to_change_its_cluster_key_which_a_promotion_replaces(site):
+    _, second = start_pair(site)
+    for verb in ("add", "rotate", "remove"):
+        assert "from the primary" in second.run("cluster-key", verb, code=1)
+
+
 def test_a_secret_that_the_primary_cannot_decrypt_does_not_stall_the_first_copy(site):
     site.start()
     first, bodies = site.servers[0], {"k": site.put("k")}

@@ -36,6 +36,7 @@ from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
 from cluster.local.key_wrapping import unwrap_host
 from cluster.local.sections import lock_file_for_change
+from cluster.local.standby import refuse_on_standby
 from cluster.ports import parse_listen_address
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.mirror.key_copies import wait_for_key_copies
@@ -87,7 +88,7 @@ def add(directory: str | None) -> None:
 
     Copy the key file to the other hosts, then run `trilith cluster-key rotate` on each host.
     """
-    config = load_cluster_config(directory)
+    config = _load_config_of_primary(directory)
     file = _cluster_key_path(config)
     with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         sharing = ChangePublisher(config, needs_all=True)
@@ -104,7 +105,7 @@ def add(directory: str | None) -> None:
 @dir_option("the cluster")
 def rotate(directory: str | None) -> None:
     """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one."""
-    config = load_cluster_config(directory)
+    config = _load_config_of_primary(directory)
     file = _cluster_key_path(config)
     with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         # Fails before the key file changes if the cluster is not running.
@@ -156,7 +157,7 @@ def rotate(directory: str | None) -> None:
 def remove(directory: str | None, end_sessions: bool) -> None:
     """Remove the previous cluster keys from all hosts, at least 36 hours after a rotation. Sessions that last longer
     than that become invalid."""
-    config = load_cluster_config(directory)
+    config = _load_config_of_primary(directory)
     file = _cluster_key_path(config)
     with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         sharing = ChangePublisher(config, needs_all=True)
@@ -273,6 +274,13 @@ def _add_next_cluster_key(config: Config, keys: ClusterKeys, sharing: ChangePubl
 def _run_with_metadata_client[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
     """Run `act` with connections to the metadata. Raises the errors of `act`, and Refused (BadKeys)."""
     return run_with_cluster(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
+
+
+def _load_config_of_primary(directory: str | None) -> Config:
+    """Load the configuration. A standby is refused, because a promotion replaces its keys at any moment."""
+    config = load_cluster_config(directory)
+    refuse_on_standby(config.base, "it gets its keys from the primary, so change them there")
+    return config
 
 
 def _cluster_key_display_path(config: Config) -> Path:
