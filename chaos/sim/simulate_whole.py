@@ -78,6 +78,11 @@ CALENDAR_DAYS = {"year": 365, "weeks": 42}
 PROMOTIONS = FORCED_PROMOTION, PLANNED_PROMOTION = "forced-promotion", "planned-promotion"
 """The names of the choices with which a standby follows the cluster, and is promoted (`chaos.sim.whole.standby`)."""
 
+TWO_SITES = "two-sites"
+"""The name of the choice with which two sites take turns as the primary (`chaos.sim.whole.two_sites`)."""
+
+_SITE_FAULTS = ("kill", "pause", "restart", "power-cut", "wrong-clock", "full-drive", "frozen-drive", "rotated-key")
+
 _NEED_FOUR_DRIVES = frozenset(
     {
         "damaged-page",
@@ -97,7 +102,7 @@ CHOICES |= dict.fromkeys(_DRIVE_CHOICES, (FOUR_DRIVES,)) | {
     LOST_WRITE: LAYOUTS,
 }
 CHOICES |= dict.fromkeys(CALENDAR_DAYS, (ONE_FOLDER,))
-CHOICES |= dict.fromkeys(PROMOTIONS, LAYOUTS)
+CHOICES |= dict.fromkeys((*PROMOTIONS, TWO_SITES), LAYOUTS)
 
 
 class SeedPlan(NamedTuple):
@@ -160,6 +165,9 @@ class SeedRequest(msgspec.Struct, frozen=True):
                 raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
             return SeedPlan(layout, [*names], [], [])
 
+        if TWO_SITES in self.choices:
+            return self._plan_two_sites(rng, layouts)
+
         def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
             if {*self.choices} - {layout, *PROMOTIONS, HARD_DRIVES, *_DRIVE_CHOICES}:
                 return [name for name in table if name in self.choices]
@@ -186,7 +194,17 @@ class SeedRequest(msgspec.Struct, frozen=True):
             not self.choices and rng.random() < 0.15 and LOST_WRITE not in _excluded_by(drives)
         ):
             faults.append(LOST_WRITE)
+        if not self.choices and rng.random() < 0.1:
+            return self._plan_two_sites(rng, [layout])
         return SeedPlan(layout, faults, features, [] if promotion in self.choices else disasters, promotion)
+
+    def _plan_two_sites(self, rng: Random, layouts: list[str]) -> SeedPlan:
+        """Plan a seed with two sites. Most have one folder at each site, which costs the least."""
+        if {*self.choices} - {TWO_SITES, *LAYOUTS, *_SITE_FAULTS}:
+            raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
+        (layout,) = rng.choices(layouts, [18 if one == ONE_FOLDER else 1 for one in layouts])
+        faults = [name for name in _SITE_FAULTS if name in self.choices] or rng.sample(_SITE_FAULTS, rng.randint(1, 4))
+        return SeedPlan(layout, faults, [], [], TWO_SITES)
 
     @property
     def command(self) -> str:

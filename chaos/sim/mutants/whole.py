@@ -16,6 +16,7 @@ from api.host.backup import metadata_rows, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.operator.standby.follower import Follower
+from api.operator.standby.lag import LagMeter
 from api.operator.standby.promotion import RunningStandby
 from api.operator.status import causes
 from api.steward.orphans import OrphanSweep
@@ -42,6 +43,7 @@ from metaraft.mirror.writer import MirrorWriter
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.locks import Retention
+from metaraft.protocol.standbys import StandbyLag
 from metaraft.raft.log import Entry
 from metaraft.raft.messages import VoteResponse
 from metaraft.rows.page_checksums import page_checksum
@@ -358,6 +360,14 @@ async def _(original: Any, self: Any, store: Any, entries: Any) -> Any:
     """a standby skips the commands of the last entry of each batch, and does not compare its rows with the primary's"""
     with suppress(Corrupt):
         await original(self, store, [*entries[:-1], Entry(entries[-1].index, entries[-1].term, b"")])
+
+
+@_whole_product_mutant(
+    "takes an unknown lag for zero", LagMeter, "read", "the standby", "one-folder power-cut two-sites"
+)
+def _(original: Any, self: LagMeter) -> StandbyLag:
+    """a standby that has not measured its lag since its start reports none"""
+    return lag if (lag := original(self)).is_known else StandbyLag(0.0, is_known=True)
 
 
 @_whole_product_mutant(

@@ -50,7 +50,7 @@ DRIVE_SIZES_GIB = (20, 100, 100, 150, 400, 4000)
 SIMILAR_SIZES_GIB = (100, 100, 110, 130, 300)
 """Sizes with which a new server stores at least two copies, and gives objects to each drive."""
 
-_ROOT_KEY = "simulated", "simulated-secret"
+ROOT_KEY = "simulated", "simulated-secret"
 _TIMINGS = {"lifecycle_day_s": TIMINGS["lifecycle_day_s"], "scrub_interval_s": 30.0, "chunk_scrub_s": 30.0}
 _SLOW_RAFT = {
     "heartbeat_s": 0.3,
@@ -96,7 +96,7 @@ class Server:
         names = ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD") if self.command[0] == "server" else ROOT_VARIABLES
         while self.command:
             if self.host.is_on:
-                self.start_command(*self.command, env=dict(zip(names, _ROOT_KEY, strict=True))).wait()
+                self.start_command(*self.command, env=dict(zip(names, ROOT_KEY, strict=True))).wait()
                 for left in self.processes():
                     WORLD.terminate(left)
             WORLD.sleep(RESTART_S)
@@ -225,7 +225,7 @@ class Cluster:
 
     def access(self, *, operator: bool = False, api: int = 0) -> ConnectionSettings:
         return ConnectionSettings(
-            f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_ROOT_KEY
+            f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *ROOT_KEY
         )
 
     def accesses(self) -> list[ConnectionSettings]:

@@ -29,7 +29,7 @@ def backup(cluster: Cluster) -> None:
     """Cut the power as soon as a full backup is reported as successful, erase all other drives, and restore the cluster
     from the backup."""
     server = cluster.servers[0]
-    drive, key = cluster.new_drive(server.host, "usb"), _save_cluster_key(cluster)
+    drive, key = cluster.new_drive(server.host, "usb"), save_cluster_key(cluster.directory)
     saved = drive.folder / "saved"
     _run_trilith(cluster, "backup", "add", saved, "--dir", server.folder)
     if WORLD.random.random() < 0.5:
@@ -45,7 +45,7 @@ def restore_onto_other_drives(cluster: Cluster) -> None:
     """Lose all drives of a server, restore a full backup onto another number of unequal drives, and start the server
     on them."""
     server, saved = cluster.servers[0], cluster.new_drive(cluster.servers[0].host, "usb").folder / "saved"
-    key, options = _save_cluster_key(cluster), server.command[-1:]
+    key, options = save_cluster_key(cluster.directory), server.command[-1:]
     _run_trilith(cluster, "backup", "add", saved, "--dir", server.folder)
     _power_off_and_boot_first_host(cluster)
     for lost in server.drives:
@@ -128,9 +128,10 @@ def _store_and_corrupt_inline_object(cluster: Cluster, pattern: str, damage: byt
                 os.pwrite(opened.fileno(), damage, found.start())
 
 
-def _save_cluster_key(cluster: Cluster) -> str:
+def save_cluster_key(folder: Path) -> str:
+    """Copy the cluster key of a cluster folder, and return the option that gives the copy to a restore."""
     (key := Path("tmp", "cluster.key").absolute()).touch(0o600)
-    key.write_bytes((cluster.directory / key.name).read_bytes())
+    key.write_bytes((folder / key.name).read_bytes())
     return f"--cluster-key-file={key}"
 
 

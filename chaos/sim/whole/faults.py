@@ -47,7 +47,9 @@ class Faults:
     """Injects the faults of one seed. Each method that is named after a kind of fault injects it once, and returns when
     the fault is over."""
 
-    def __init__(self, cluster: Cluster, kinds: Sequence[str], kept: DurableObjectsClient) -> None:
+    def __init__(
+        self, cluster: Cluster, kinds: Sequence[str], kept: DurableObjectsClient, *, checks_votes: bool = True
+    ) -> None:
         self._cluster, self._servers = cluster, cluster.servers
         self._rng = rng = Random(f"{cluster.seed} faults")
         self._weak = rng.choice(self._servers)
@@ -58,6 +60,8 @@ class Faults:
         self._kinds = [getattr(self, kind.replace("-", "_")) for kind in repeated]
         self.owner = Owner(cluster, lambda: self.restart(self._servers[0]))
         self._kept, self._votes = kept, VoteChecker(cluster.transcript)
+        if checks_votes:
+            self._votes.watch()
         self._copies: dict[str, dict[Drive, Path]] = {}  # saved drive contents, by the kind of fault that uses them
         self._has_fork = False
 

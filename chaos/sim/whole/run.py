@@ -14,10 +14,10 @@ The message of a violation begins with the name of its check:
     removal           the server removes a drive that should stay
     votes             a member forgot a vote that it had sent
     disaster          a backup, its restore or a recovery failed
-    standby           a promoted standby has a state that the primary never had, or lacks content or a write
+    standby           a standby has a state that the primary never had, lacks content or a write, or understates its lag
     progress          the seed does not finish
 
-`chaos.sim.whole.year` has a scenario with additional checks.
+`chaos.sim.whole.year` and `chaos.sim.whole.two_sites` have scenarios with additional checks.
 """
 
 import pkgutil
@@ -64,6 +64,7 @@ from chaos.sim.simulate_whole import (
     OTHER_DRIVES,
     REMOVAL,
     REST,
+    TWO_SITES,
     UNEQUAL_DRIVES,
     SeedPlan,
     SeedRequest,
@@ -75,6 +76,7 @@ from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
 from chaos.sim.whole.loss_claims import LossClaimChecker
 from chaos.sim.whole.standby import StandbySite
 from chaos.sim.whole.transcript import Transcript
+from chaos.sim.whole.two_sites import TwoSites
 from chaos.sim.whole.year import DAY_S, Year
 from cluster.process import raise_open_files_limit
 lazy from chaos.sim.mutants import search
@@ -137,6 +139,10 @@ def run_seed_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
                 _run_scenario(Cluster(request.seed, ONE_FOLDER, transcript), *request.scenario)
             if request.days:
                 trio.run(Year(Cluster(request.seed, request.plan().layout, transcript), request.days).run)
+                transcript.finish_seed()
+            if request.plan().promotion == TWO_SITES:
+                cluster = Cluster(request.seed, request.plan().layout, transcript)
+                trio.run(TwoSites(cluster, request.plan(), request.seconds).run)
                 transcript.finish_seed()
             trio.run(
                 _run_plan_with_services,

@@ -12,6 +12,7 @@ from collections import defaultdict
 from copy import replace
 from functools import partial
 from itertools import count
+from pathlib import Path
 from random import Random
 from typing import Any, NoReturn
 from urllib.parse import quote
@@ -26,18 +27,58 @@ from api.host.standby import promotion
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
-from chaos.sim.machine.scheduler import WORLD, replace_attributes
+from chaos.sim.machine.scheduler import WORLD, Thread, replace_attributes
 from chaos.sim.simulate_whole import FORCED_PROMOTION, PLANNED_PROMOTION
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
-from metaraft.rows.lmdb import DATA_FILE
+from chaos.sim.whole.transcript import Transcript
+from cluster.config import Config
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import set_hash_to_bytes, verify_all_rows
+from metaraft.storage.inspect import read_database_identity, set_hash_to_bytes, verify_all_rows
 
 NAME = "second"
 TIMEOUT_S = 150.0
 _HOST_NUMBER = 9
+
+
+class PromotedStateChecker:
+    """Checks that each promoted state is one that a primary has had. Create it before the first cluster starts.
+
+    `count` is the number of states that it has checked.
+    """
+
+    def __init__(self, transcript: Transcript) -> None:
+        self.count = 0
+        self._waiters: list[Thread] = []
+        history = defaultdict[int, set[str]](set)  # the hashes of all rows, by log index
+        execute, promote = Store._execute_entry, promotion.promote_replica
+
+        def execute_and_record(store: Store, begun: Any, entry: Any) -> Any:
+            results = execute(store, begun, entry)
+            if store.directory.parent.name != "standby":
+                store._machine.flush()
+                history[begun.applied].add(set_hash_to_bytes(begun.rows.set_hash).hex())
+            return results
+
+        def compare_and_promote(database: Path, config: Config, *others: Any) -> None:
+            if database.exists():
+                with open_snapshot(database / DATA_FILE) as txn:
+                    is_replica = read_database_identity(LmdbReader(txn), database).cluster_id != config.cluster_id
+                    found = verify_all_rows(txn)
+                if is_replica and found.set_hash not in history[found.applied]:
+                    transcript.finish_seed(f"standby: the primary never had the promoted state of {found.applied}")
+                self.count += is_replica
+                WORLD.wake_all(self._waiters)
+            promote(database, config, *others)
+
+        replace_attributes(Store, _execute_entry=execute_and_record)
+        replace_attributes(promotion, promote_replica=compare_and_promote)
+
+    def wait_for_promotion(self, earlier: int, timeout_s: float) -> None:
+        """Wait until `count` exceeds `earlier`, which happens when a server begins to promote its database."""
+        WORLD.wait_for(lambda: self.count > earlier, self._waiters, timeout_s)
 
 
 class StandbySite:
@@ -47,34 +88,10 @@ class StandbySite:
     def __init__(self, cluster: Cluster, kept: DurableObjectsClient, choice: str) -> None:
         self._cluster, self._kept, self._choice = cluster, kept, choice
         self._rng = Random(f"{cluster.seed} standby")
-        self._history = defaultdict[int, set[str]](set)  # the hashes of all rows, by log index
-        self._has_compared_state = False
         self._removed = trio.Event()
         if choice:
             self._server = cluster.new_server(_HOST_NUMBER, self._rng.choice((1, 1, 2, 4)))
-            self._watch_databases()
-
-    def _watch_databases(self) -> None:
-        execute, promote = Store._execute_entry, promotion.promote_replica
-
-        def execute_and_record(store: Store, begun: Any, entry: Any) -> Any:
-            results = execute(store, begun, entry)
-            if WORLD.process.host is not self._server.host:
-                store._machine.flush()
-                self._history[begun.applied].add(set_hash_to_bytes(begun.rows.set_hash).hex())
-            return results
-
-        def compare_and_promote(database: Any, *others: Any) -> None:
-            if not self._has_compared_state:
-                with open_snapshot(database / DATA_FILE) as txn:
-                    found = verify_all_rows(txn)
-                if found.set_hash not in self._history[found.applied]:
-                    self._fail(f"the primary never had the promoted state of the entry {found.applied}")
-                self._has_compared_state = True
-            promote(database, *others)
-
-        replace_attributes(Store, _execute_entry=execute_and_record)
-        replace_attributes(promotion, promote_replica=compare_and_promote)
+            self._states = PromotedStateChecker(cluster.transcript)
 
     async def start(self, services: trio.Nursery, seconds: float) -> None:
         if not self._choice:
@@ -164,7 +181,7 @@ class StandbySite:
             WORLD.now + TIMEOUT_S,
         )
         output = b""
-        if not self._has_compared_state and self._rng.random() < 0.5:
+        if not self._states.count and self._rng.random() < 0.5:
             WORLD.start_thread(self._cut_power_during_promotion)
         while (await self._send("GET", "/minio/health/ready")).status != 200:
             if WORLD.now > deadline:
@@ -172,7 +189,7 @@ class StandbySite:
             if self._server.host.is_on:
                 _, output = await trio.to_thread.run_sync(self._server.run_command, *words)
             await trio.sleep(1)
-        assert self._has_compared_state
+        assert self._states.count
 
     async def _read_all_objects(self) -> set[str]:
         """Read every object of the promoted standby, write to each bucket, and return the objects' paths."""
@@ -216,8 +233,7 @@ class StandbySite:
             NETWORK.delays_s |= dict.fromkeys(((one.host, self._server.host), (self._server.host, one.host)), delay_s)
 
     def _cut_power_during_promotion(self) -> None:
-        while not self._has_compared_state:
-            WORLD.sleep(0.002)
+        self._states.wait_for_promotion(0, math.inf)
         WORLD.sleep(0.2 * self._rng.random() ** 3)
         self._cut_power()
 

@@ -13,7 +13,7 @@ from metaraft.server.ready_loop import ReadyLoop
 
 
 class VoteChecker:
-    """Records the votes of all members that start after its creation, and checks that they remember their votes after a
+    """Records the votes of all members that start after `watch`, and checks that they remember their votes after a
     restart."""
 
     def __init__(self, transcript: Transcript) -> None:
@@ -22,6 +22,8 @@ class VoteChecker:
         self._last: dict[str, tuple[int, int]] = {}
         self._voters: list[Host] = []
         self._waiters: list[Thread] = []
+
+    def watch(self) -> None:
         start = ReadyLoop.__init__
 
         def watched(loop: ReadyLoop, core: Any, journal: Journal, *more: Any, send: Any, **named: Any) -> None:

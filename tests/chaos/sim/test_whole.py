@@ -20,6 +20,7 @@ from chaos.sim.simulate_whole import (
     ONE_FOLDER,
     REST,
     THREE_HOSTS,
+    TWO_SITES,
     SeedRequest,
     simulate,
 )
@@ -87,6 +88,15 @@ def test_a_standby_is_promoted_after_power_cuts_and_a_seed_repeats_exactly(promo
     (_, first), (_, again) = simulate([request, request])
     assert not first.broken, first.describe(request)
     assert first.counts["objects read after a promotion"]
+    assert first.digest == again.digest
+
+
+@pytest.mark.exhaustive
+def test_two_sites_take_turns_as_the_primary_and_a_seed_repeats_exactly():
+    request = SeedRequest(1006, choices=(ONE_FOLDER, "pause", "rotated-key", TWO_SITES))
+    (_, first), (_, again) = simulate([request, request])
+    assert not first.broken, first.describe(request)
+    assert first.counts["objects read after a promotion or a disaster"]
     assert first.digest == again.digest
 
 
