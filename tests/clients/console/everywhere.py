@@ -1,4 +1,4 @@
-"""Visits every page of the console and the dialogs that its buttons open: `python everywhere.py STYLE FOLDER`.
+"""Visits every page of the console and the dialogs of its buttons: `python everywhere.py STYLE FOLDER [PLACE...]`.
 
 STYLE is `desktop` (light) or `phone` (dark). Each page and dialog must pass axe-core and fit the screen. Tab must reach
 each of its controls and bring it into view, Enter must open each dialog, and Escape must close it and return the focus.
@@ -117,14 +117,17 @@ class Walk:
                 check()
             except AssertionError as error:
                 found.append(f"{check.__name__}: {error}")
-        ends = 0
-        for _ in range(8 * self.scope().evaluate(RESTART) + 20):  # a field for a date takes several presses
+        ends, scope = 0, self.scope().element_handle()
+        for _ in range(8 * scope.evaluate(RESTART) + 20):  # a field for a date takes several presses
             self.page.keyboard.press("Tab")
-            found.append(result := self.page.evaluate(FOCUS))
+            result, unreached = scope.evaluate(f"(scope) => [({FOCUS})(), ({UNREACHED})(scope)]")
+            found.append(result)
             ends += result == "end"
-            if ends == 2 or not self.scope().evaluate(UNREACHED):
+            if ends == 2 or not unreached:
                 break
-        for problem in {*found, *self.scope().evaluate(UNREACHED)} - {"", "end"}:
+        for problem in {*found, *unreached} - {"", "end"}:
+            if problem not in self.problems:
+                print(f"{where}: {problem}", flush=True)  # noqa: T201 - its report
             self.problems.setdefault(problem, where)
 
     def open_dialogs(self, where):
@@ -158,6 +161,7 @@ class Walk:
             expect(self.dialogs).to_have_count(depth - 1, timeout=90_000)
 
     def visit(self, place, select=None):
+        print(place, flush=True)  # noqa: T201 - its report
         self.visitor.go(place)
         if select:
             self.visitor.field(f"Select {select}").press("Space")
@@ -166,20 +170,20 @@ class Walk:
         self.open_dialogs(place)
 
 
-def main(style, folder):
+def main(style, folder, *only):
     pages = re.findall(r"^  (\w+): \{ title:", MAIN.read_text(), re.MULTILINE)
     assert set(pages) == {re.split("[/?]", place)[0] for place in PLACES}, "each page needs a place in this walk"
     with chromium() as browser:
         root = signed_in(browser, phone=style == "phone", dark=style == "phone")
         root.page.on("dialog", lambda question: question.accept())
         backup, walk = fill(root, folder), Walk(root)
-        for place in PLACES:
+        for place in only or PLACES:
             walk.visit(backup if place == "backup" else place)
         walk.visit("buckets/shop/", select="orders/")
         root.press("Sign out")
         root.see("You are signed out")
         walk.inspect("the sign-in page")
-        print(f"{len(PLACES) + 2} pages and {len(walk.seen)} dialogs")  # noqa: T201 - its report
+        print(f"{len(only or PLACES) + 2} pages and {len(walk.seen)} dialogs")  # noqa: T201 - its report
         assert not walk.problems, "\n".join(f"{where}: {problem}" for problem, where in walk.problems.items())
         root.close()
 

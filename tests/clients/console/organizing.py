@@ -90,6 +90,7 @@ def rename_objects(visitor: Visitor) -> None:
     visitor.see("1 object could not be renamed")
     visitor.see("An object with the new name already exists.")
     visitor.finish("Rename", "Cancel")
+    visitor.press("Clear")
     assert keys(visitor, "docs/") == ["docs/1"]
     assert keys(visitor, "papers/") == ["papers/1", "papers/deep/2", "papers/é?#"]
     back = {"op": "rename", "bucket": "mixed", "key": "docs/é?#", "source": {"key": "papers/é?#"}}

@@ -1,4 +1,7 @@
-"""Chromium does daily work with files (`daily.py`), and visits every page by keyboard (`everywhere.py`)."""
+"""Chromium does daily work with files (`daily.py`), and visits every page by keyboard (`everywhere.py`).
+
+TRILITH_PLACES selects the pages to visit, by their addresses after `#/`.
+"""
 
 import os
 import subprocess
@@ -84,4 +87,4 @@ def test_people_from_ldap_and_from_an_issuer_upload_and_share_in_their_folders(t
 @pytest.mark.parametrize("style", ["desktop", "phone"])
 def test_every_page_and_dialog_is_accessible_and_works_by_keyboard(style, tmp_path):
     with running() as run:
-        run("everywhere.py", style, tmp_path)
+        run("everywhere.py", style, tmp_path, *os.environ.get("TRILITH_PLACES", "").split())

@@ -105,7 +105,7 @@ export function Objects({ route, session }) {
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const view = { find: query.find, deleted: query.deleted };
   const [find, isDeleted] = [query.find?.trim() ?? "", Boolean(query.deleted)];
-  const { data: offers } = useCurrent(offersOf(bucket, prefix), [`${bucket}/${prefix}`]);
+  const { data: offers } = useCurrent(offersOf(bucket, prefix), [bucket, prefix]);
   const hasPage = (page) => Boolean(offers?.pages.includes(page));
   const may = (action) => Boolean(offers?.actions.includes(action));
   const versioned = ["enabled", "suspended"].includes(offers?.versioning);

@@ -65,9 +65,10 @@ export function Rename({ bucket, from, onDone, onClose }) {
 
   async function renameFolder() {
     if (to.startsWith(from)) throw new FieldError("name", "A folder cannot be moved into itself.");
-    const exists = merged !== to && await hasObjects(bucket, to);
-    setMerged(to);
-    if (exists) throw new FieldError("name", "A folder with this name already exists. You can merge the two folders. No object will be overwritten.");
+    if (merged !== to && await hasObjects(bucket, to)) {
+      setMerged(to);
+      throw new FieldError("name", "A folder with this name already exists. You can merge the two folders. No object will be overwritten.");
+    }
     await endSharing(bucket, removal);
     await batches.run((signal, report) => moveFolder(bucket, from, to, signal, report));
   }

@@ -1,6 +1,6 @@
 // The dialog that shares an object or a folder: with a person, by revocable links, or by making it public.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
 import { bucketPath, callApi, createSharedLink, findReachableOrigin, getter, hasPermission, queryString } from "../../parts/api.js";
 import { Dialog, openConfirm } from "../../parts/dialog.js";
 import { CopyField, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
@@ -14,9 +14,10 @@ const PRESIGNED_LIFETIMES = [["1 hour", 3600], ["1 day", DAY_S], ["7 days", 7 * 
 const LIFETIMES = [...PRESIGNED_LIFETIMES, ["30 days", 30 * DAY_S], ["1 year", 365 * DAY_S], ["No expiry", 0]];
 const PUBLIC_ACCESS = [["private", "Not public"], ["read", "Anyone can read the objects"], ["list", "Anyone can read and list the objects"]];
 
-// The form that creates a link. `onCreate` receives the lifetime in seconds.
-const LinkForm = ({ choices, initial, onCreate, children }) => html`
-  <${Form} action="Create a link" buttons=${({ submit }) => submit} onSubmit=${(form) => onCreate(Number(form.get("lifetime")))}>
+// The form that creates a link. `onCreate` receives the lifetime in seconds. While a link is shown, the button
+// appears only for another lifetime, so that a double click creates one link.
+const LinkForm = ({ choices, initial, hasLink, onCreate, children }) => html`
+  <${Form} action="Create a link" buttons=${({ submit, isChanged }) => (isChanged || !hasLink) && submit} onSubmit=${(form) => onCreate(Number(form.get("lifetime")))}>
     <fieldset>
       <legend>Link expires after</legend>
       <div class="choices">
@@ -27,6 +28,12 @@ const LinkForm = ({ choices, initial, onCreate, children }) => html`
   <//>
 `;
 
+function ShownLink({ url, children }) {
+  const element = useRef();
+  useLayoutEffect(() => element.current.querySelector("input").focus(), [url]); // the button that had the focus is gone
+  return html`<section ref=${element}><${CopyField} label="Link" text=${url} />${children}</section>`;
+}
+
 // A presigned link, which the server does not store. It is the only kind that temporary credentials can create, and it
 // expires with them.
 function PresignedLink({ bucket, name, endsAt }) {
@@ -36,37 +43,37 @@ function PresignedLink({ bucket, name, endsAt }) {
   }
   return html`
     <section>
-      <${LinkForm} choices=${PRESIGNED_LIFETIMES} initial=${3600} onCreate=${create}>
+      <${LinkForm} choices=${PRESIGNED_LIFETIMES} initial=${3600} hasLink=${Boolean(link)} onCreate=${create}>
         Anyone with the link can read this object. You cannot revoke the link, and signing out does not end it.
         ${endsAt < Infinity && ` It expires with your sign-in at the latest, on ${fullTime(endsAt)}.`}
       <//>
     </section>
-    ${link && html`<section><${CopyField} label="Link" text=${link.url} /><p class="muted">The link works until ${fullTime(link.until)}.</p></section>`}
+    ${link && html`<${ShownLink} url=${link.url}><p class="muted">The link works until ${fullTime(link.until)}.</p><//>`}
   `;
 }
 
 // Lists, creates and revokes the links to an object or folder. For a folder, the list includes links to its content.
 function Links({ bucket, name, isFolder, base }) {
-  const [shownId, setShownId] = useState();
+  const [shown, setShown] = useState();
   const path = bucketPath(bucket, "/links");
   const listed = useCurrent(getter(path), [bucket]);
   const links = (listed.data?.links ?? []).filter(({ key }) => (isFolder ? key.startsWith(name) : key === name)).reverse();
-  const shown = links.find(({ id }) => id === shownId);
-  const create = async (lifetime) => setShownId((await callApi("POST", path, { key: name, expires_s: lifetime })).id);
+  const create = async (lifetime) => setShown(await callApi("POST", path, { key: name, expires_s: lifetime }));
   const revoke = ({ id, key }) => openConfirm({
     title: "Revoke the link",
     action: "Revoke",
     text: `This link to ${bucket}/${key} stops working for everybody who has it.`,
     onSubmit: () => callApi("DELETE", `${path}/${id}`),
+    onDone: () => setShown((one) => (one?.id === id ? undefined : one)),
     notice: "The link was revoked.",
   });
   return html`
     <section>
-      <${LinkForm} choices=${LIFETIMES} initial=${7 * DAY_S} onCreate=${create}>
+      <${LinkForm} choices=${LIFETIMES} initial=${7 * DAY_S} hasLink=${Boolean(shown)} onCreate=${create}>
         Anyone with the link can ${isFolder ? "list and read this folder" : "read this object"}, until the link expires, you revoke it, or your access key is no longer valid.
       <//>
     </section>
-    ${shown && html`<section><${CopyField} label="Link" text=${base + shown.path} /></section>`}
+    ${shown && html`<${ShownLink} url=${base + shown.path} />`}
     <${WhenLoaded} loaded=${listed}>${() => links.length > 0 && html`
       <section>
         <h3>Links</h3>
@@ -74,7 +81,7 @@ function Links({ bucket, name, isFolder, base }) {
           ${links.map((one) => html`
             <li key=${one.id}>
               <span>${bucket}/${one.key}<small>${one.expires ? `Until ${fullTime(one.expires)}` : "No expiry"}, by ${one.owner}</small></span>
-              ${one.path && one !== shown && html`<button class="secondary" onClick=${() => setShownId(one.id)}>Show</button>`}
+              ${one.path && one.id !== shown?.id && html`<button class="secondary" onClick=${() => setShown(one)}>Show</button>`}
               <button class="secondary" onClick=${() => revoke(one)}>Revoke</button>
             </li>
           `)}
