@@ -411,7 +411,7 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
     blueprints = [
         edges_blueprint(meta, config, new_token),
         standbys_blueprint(meta, config, parts.process, new_token),
-        access_blueprint(parts.access, meta, config.oidc),
+        access_blueprint(parts.access, parts.keys, meta, config.oidc),
         classes_blueprint(meta, config),
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), meta, config),

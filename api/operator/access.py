@@ -4,7 +4,8 @@
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
 
 Both routes use the code that authorizes real requests, and change nothing. A policy in the body of `explain` is
-evaluated instead of the bucket's policy.
+evaluated instead of the bucket's policy. `explain` also checks the named key with which an object is or would be
+encrypted.
 
 The query of `explain` selects the simulated caller. With `user`, the caller is an unrestricted access key of that user,
 and the response has a `note` if the user has no usable key. With `access_key`, the caller is that key. With neither,
@@ -30,10 +31,13 @@ from api.core.access.policies.faults import PolicyFault
 from api.core.access.policies.lint import lint, parse_new_policy
 from api.core.access.policies.statements import Kind
 from api.core.access.principal import ANONYMOUS, Context, Principal
+from api.core.kms.explanations import explain_key_refusal
+from api.core.kms.service import KeyService
 from api.core.operations.commits import read
 from api.core.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operator.request import request
 from api.operator.schema import Explanation, PolicyChecked
+from api.operator.user_identity import read_identity_without_key
 from api.protocols.rest.bodies import read_small_body
 from api.protocols.rest.headers import reject_unknown_parameters
 from api.runtime.http.messages import parse_query
@@ -41,22 +45,18 @@ from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from metaraft.protocol.client import AccessMetadata, Metadata
-from metaraft.protocol.iam.model import AccessKey, Entity, ManagedPolicy
+from metaraft.protocol.iam.model import AccessKey, Entity
 from metaraft.protocol.iam.queries import (
-    AccessKeysFound,
-    AppliedPolicy,
-    EntityFound,
-    GetEntity,
     GetIdentity,
-    GetPolicyDocument,
-    IdentityFound,
     ListAccessKeys,
 )
 
 _OBJECT_TAGS = "s3:existingobjecttag/"
 
 
-def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
+def access_blueprint(
+    access: BucketAccess, keys: KeyService, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]
+) -> Blueprint:
     """Return the routes that validate policies and explain authorization decisions."""
     providers = [oidc_provider_name(each.issuer) for each in issuers]
     blueprint = Blueprint("access", __name__, url_prefix="/access")
@@ -101,6 +101,8 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         if isinstance(caller, str):
             return jsonify(Explanation(allowed=False, reason=f"denied: {caller}"))
         decision = await access.authorizer.explain(caller, check, call, policy)
+        if decision.allowed and (refusal := await explain_key_refusal(keys, meta, caller, check, call)):
+            return jsonify(Explanation(allowed=False, reason=f"denied: {refusal}", note=remark))
         return jsonify(Explanation(decision.allowed, str(decision), remark))
 
     return blueprint
@@ -122,7 +124,11 @@ async def _caller_for_user(meta: Metadata, query: Mapping[str, str], call: Call)
         )
     try:
         listed = await read(meta, ListAccessKeys(Entity("user", "", name)), call)
-        found = await _read_user_identity(meta, listed, call)
+        found = await (
+            read(meta, GetIdentity(listed.keys[0].access_key), call)
+            if listed.keys
+            else read_identity_without_key(meta, listed.user, call)
+        )
     except Refused as error:
         if error.code != "NoSuchEntity":
             raise
@@ -145,38 +151,6 @@ async def _caller_for_access_key(meta: Metadata, query: Mapping[str, str], call:
         return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)
     return _why_key_unusable(found.key) or principal_with_policies(found).caller
-
-
-async def _read_user_identity(meta: Metadata, listed: AccessKeysFound, call: Call) -> IdentityFound:
-    """Return the user and all policies that apply to it, in the form of a `GetIdentity` result.
-
-    `GetIdentity` needs an access key, so the policies of a user without keys are read one by one.
-    """
-    if listed.keys:
-        return await read(meta, GetIdentity(listed.keys[0].access_key), call)
-    user = listed.user
-    entity = Entity("user", user.account, user.name)
-    found = await read(meta, GetEntity(entity), call)
-    policies = await _read_entity_policies(meta, entity, found, call)
-    for group in found.groups:
-        source = Entity("group", group.account, group.name)
-        policies += await _read_entity_policies(meta, source, await read(meta, GetEntity(source), call), call)
-    boundary = None if found.boundary is None else await _read_managed_policy(meta, entity, found.boundary, call)
-    return IdentityFound(AccessKey("", user.name, b""), user, tuple(policies), boundary, 0)
-
-
-async def _read_entity_policies(meta: Metadata, source: Entity, found: EntityFound, call: Call) -> list[AppliedPolicy]:
-    inline = [
-        AppliedPolicy(name, (await read(meta, GetPolicyDocument(source, name), call)).document, source)
-        for name in found.inline
-    ]
-    return inline + [await _read_managed_policy(meta, source, policy, call) for policy in found.attached]
-
-
-async def _read_managed_policy(meta: Metadata, source: Entity, policy: ManagedPolicy, call: Call) -> AppliedPolicy:
-    managed = Entity("policy", policy.account, policy.name)
-    found = await read(meta, GetPolicyDocument(managed), call)
-    return AppliedPolicy(policy.name, found.document, source, managed)
 
 
 def _why_key_unusable(key: AccessKey) -> str:

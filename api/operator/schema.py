@@ -866,8 +866,8 @@ class UserEntry(msgspec.Struct):
 class DetailedUserEntry(UserEntry):
     """A user in a listing with `details=true`.
 
-    `rights` is None for an IAM user without access keys, who can do nothing. `grants` is the part of the permissions
-    that `PUT /users/{name}` replaces.
+    `rights` is None for a user who was changed during the listing. `grants` is the part of the permissions that
+    `PUT /users/{name}` replaces.
     """
 
     rights: tuple[str, ...] | None = None

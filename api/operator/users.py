@@ -51,6 +51,7 @@ from api.operator.schema import (
     UserEntry,
     UserPage,
 )
+from api.operator.user_identity import read_identity_without_key
 from api.protocols.rest.bodies import read_small_body
 from api.protocols.rest.descriptions import quota_entry, rate_limits
 from api.protocols.rest.headers import idempotency_key, parse_page_limit
@@ -67,7 +68,8 @@ from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
 
 KEYS_MAX = 200
-"""The maximum number of access keys in one page of users, because each key costs a read.
+"""The maximum number of access keys in one page of users, because each key costs a read. A user without keys
+counts as one.
 
 A page that contains a single user may have more keys.
 """
@@ -188,7 +190,7 @@ async def _read_user_page(users: Users, meta: AccessMetadata, query: dict[str, s
         if not detailed:
             entries.append(UserEntry(*facts))
             continue
-        keys += len(access_keys)
+        keys += len(access_keys) or 1
         if entries and keys > KEYS_MAX:
             more = True
             break
@@ -282,27 +284,28 @@ async def read_user_details(
     meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
 ) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...], tuple[Grant, ...]]:
     """Read the `rights`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are skipped."""
-    keys: list[KeyDetails] = []
-    grants: tuple[Grant, ...] = ()
-    permissions: tuple[str, ...] | None = None if user.account else ("all in its own account",)
+    identities = []
     for access_key in access_keys:
         try:
-            found = await read(meta, GetIdentity(access_key), call)
+            identities.append(await read(meta, GetIdentity(access_key), call))
         except Refused as error:
             if error.code != "NoSuchAccessKey":
                 raise
-            continue
-        keys.append(_key_details(found.key))
-        if user.account:
-            limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
-            permissions = (*map(_describe_policy, found.policies), *limit)
-            grants = _grants_of_inline_policy(found.policies)
-    # An LDAP or OpenID user has permissions without a key, and gets policies from the provider.
-    if is_external_iam_name(user.name):
+    keys = tuple(_key_details(found.key) for found in identities)
+    if not user.account:
+        return ("all in its own account",), keys, ()
+    try:
+        found = identities[-1] if identities else await read_identity_without_key(meta, user, call)
+    except Refused as error:
+        if error.code != "NoSuchEntity":
+            raise
+        return None, keys, ()
+    limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
+    permissions = (*map(_describe_policy, found.policies), *limit)
+    if is_external_iam_name(user.name):  # an LDAP or OpenID user also gets policies from the provider
         source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
-        own = permissions or (("its attached policies",) if user.attached else ())
-        permissions = (f"what the {source} grants to {external_name_from_iam_path(user.path)}", *own)
-    return permissions, tuple(keys), grants
+        permissions = (f"what the {source} grants to {external_name_from_iam_path(user.path)}", *permissions)
+    return permissions, keys, _grants_of_inline_policy(found.policies)
 
 
 def _grants_of_inline_policy(policies: tuple[AppliedPolicy, ...]) -> tuple[Grant, ...]:

@@ -82,7 +82,7 @@ class ObjectKeys:
         key = key or ObjectKey(hides_digests=choice.mode != "s3")
         bucket_key = bool(choice.bucket_key)
         if choice.customer_key is None:
-            arn = _encryption_context_arn(name, bucket_key=bucket_key)
+            arn = encryption_context_arn(name, bucket_key=bucket_key)
             wrapped = await self._key_service.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
         else:
             wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
@@ -109,10 +109,10 @@ class ObjectKeys:
         if choice is not None and choice.mode == "kms":
             key, bucket_key = key_name(choice.key_id), bool(choice.bucket_key)
             await self._key_service.authorize_use(
-                NamedKeyUse("kms:Decrypt", key, choice.context, _encryption_context_arn(old, bucket_key=bucket_key)),
+                NamedKeyUse("kms:Decrypt", key, choice.context, encryption_context_arn(old, bucket_key=bucket_key)),
                 call,
             )
-            arn = _encryption_context_arn(new, bucket_key=bucket_key)
+            arn = encryption_context_arn(new, bucket_key=bucket_key)
             await self._key_service.authorize_use(NamedKeyUse("kms:GenerateDataKey", key, choice.context, arn), call)
 
     async def create_upload_key(self, choice: EncryptionChoice, name: BucketAndKey, call: Call) -> Encryption:
@@ -140,7 +140,7 @@ class ObjectKeys:
         )
         if kept is not None and kept[0] == checked:
             await self._key_service.authorize_unwrap(
-                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+                encryption, call, encryption_context_arn(name, bucket_key=encryption.bucket_key)
             )
             return kept[1]
         key = await self._unwrap_and_verify_parts(version, name, None, call)
@@ -172,7 +172,7 @@ class ObjectKeys:
         """Decrypt the object key with which the steward has begun to encrypt an existing version."""
         return ObjectKey(
             await self._key_service.unwrap(
-                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+                encryption, call, encryption_context_arn(name, bucket_key=encryption.bucket_key)
             )
         )
 
@@ -181,14 +181,14 @@ class ObjectKeys:
         otherwise."""
         if encryption is not None and encryption.key.name:
             await self._key_service.authorize_unwrap(
-                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+                encryption, call, encryption_context_arn(name, bucket_key=encryption.bucket_key)
             )
 
     async def authorize_encrypt(self, encryption: Encryption | None, name: BucketAndKey, call: Call) -> None:
         """Check that the caller may encrypt a new object with this named key, if there is one. Raises Refused
         otherwise."""
         if encryption is not None and encryption.key.name:
-            arn = _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            arn = encryption_context_arn(name, bucket_key=encryption.bucket_key)
             await self._key_service.authorize_use(
                 NamedKeyUse("kms:GenerateDataKey", encryption.key.name, encryption.context, arn), call
             )
@@ -248,7 +248,7 @@ class ObjectKeys:
             if encryption is None:
                 return None
             secret = await self._key_service.unwrap(
-                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+                encryption, call, encryption_context_arn(name, bucket_key=encryption.bucket_key)
             )
             return ObjectKey(secret, hides_digests=encryption.mode != "s3")
         if customer_key is None:
@@ -270,7 +270,7 @@ def unwrap_with_customer_key(encryption: Encryption, customer_key: bytes) -> Obj
     return ObjectKey(secret, hides_digests=True)
 
 
-def _encryption_context_arn(name: BucketAndKey, *, bucket_key: bool) -> str:
+def encryption_context_arn(name: BucketAndKey, *, bucket_key: bool) -> str:
     """Return the ARN that policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption
     context')."""
     return f"arn:aws:s3:::{name[0] if bucket_key else '/'.join(name)}"

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
-from api.core.access.principal import access_denied_error, account_id
+from api.core.access.policies.decision import Caller
+from api.core.access.principal import Context, access_denied_error, account_id
 from api.core.encryption.sealing import KEY_BYTES, seal, unseal, wrapped_key_associated_data
 from api.core.kms.material import (
     VaultCredentials,
@@ -129,6 +130,19 @@ class KeyService:
     async def authorize_use(self, use: NamedKeyUse, call: Call) -> None:
         """Check that the caller may use a named key in this way, without using the key. Raises Refused otherwise."""
         await self._authorize_and_track_key_use(use, call)
+
+    async def explain_refusal(self, caller: Caller, use: NamedKeyUse, context: Context, call: Call) -> str:
+        """Return why `authorize_use` would refuse a request of `caller`, or the empty string if it would not."""
+        key = (await call.read(self._meta, GetNamedKey(use.name))).key
+        if key is None and use.name == DEFAULT_KEY and use.wrapped is None:
+            return ""  # the first write creates this key
+        if key is None or (use.wrapped is not None and key.version_that_wrapped_key(use.wrapped) is None):
+            return f"the key {use.name!r} was removed"
+        if key.name != DEFAULT_KEY:
+            decision = decide_key_use(caller, use, key, self.arn(key.name), context, self._root)
+            if not decision.allowed:
+                return f"the request needs {use.action} on the key {key.name!r}, which is {decision}"
+        return "" if key.enabled else f"the key {key.name!r} is disabled"
 
     def is_wrapped_by_key_in_cluster(self, wrapped: WrappedKey) -> bool:
         """Return whether an object key is known to be wrapped by a named key in the cluster, rather than by Vault or by

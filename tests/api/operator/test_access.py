@@ -5,6 +5,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from tests.api.core.kms.keyed_cluster import Keyed, get, put
 from tests.api.protocols.iam.sdk import document, running_sdk
 from tests.api.users import ANN, BOB, add, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, WholeCluster, refused, running_cluster
@@ -199,3 +200,37 @@ async def test_an_account_is_removed_after_its_users() -> None:
         assert "`trilith user remove`" in str(error["message"])
         for name in ("app", "ann"):
             assert (await operator(cluster, "DELETE", f"/users/{name}")).status == 204
+
+
+async def test_an_explanation_agrees_with_the_named_key_of_the_object() -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        app = await keyed.user("app", buckets=["default"], rights=["read", "write"])
+        await keyed.add("pay")
+        await cluster.done("PUT", "/buckets/default/encryption", {"mode": "SSE-KMS", "key": "pay"})
+        assert await put(keyed.root, "old", {}) == ""
+
+        async def outcomes() -> list[str]:
+            reasons = [await explain(cluster, one, "default/old", user="app") for one in ("GetObject", "PutObject")]
+            codes = [await get(app, "old"), await put(app, "new", {})]
+            assert [reason.startswith("allowed") for reason in reasons] == [not code for code in codes]
+            return reasons
+
+        read, write = await outcomes()
+        assert read.startswith("denied: the request needs kms:Decrypt on the key 'pay'")
+        assert write.startswith("denied: the request needs kms:GenerateDataKey on the key 'pay'")
+        assert (await explain(cluster, "GetObject", "default/absent", user="app")).startswith("allowed")
+        await keyed.done("PUT", "/kms/pay", {"users": ["app"]})
+        assert all(reason.startswith("allowed") for reason in await outcomes())
+        await keyed.done("PUT", "/kms/pay", {"enabled": False})
+        assert await outcomes() == ["denied: the key 'pay' is disabled"] * 2
+
+
+async def test_a_user_without_a_key_is_listed_with_its_permissions() -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        made = await keyed.done("POST", "/users", {"name": "app", "buckets": ["default"], "rights": ["read"]})
+        [before] = (await keyed.done("GET", "/users?details=true"))["users"]
+        await keyed.done("DELETE", f"/keys/{made['access_key']}")
+        [after] = (await keyed.done("GET", "/users?details=true"))["users"]
+        assert (after["keys"], after["rights"], after["grants"]) == ([], ["read on default"], before["grants"])

@@ -92,7 +92,7 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
         await trilith("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", name)
         shown = (await trilith("user", "ls")).stdout
         assert shown.startswith(
-            f"{name}  external identity: what the directory grants to {dn}; its attached policies  arn:"
+            f"{name}  external identity: what the directory grants to {dn}; policy AmazonS3ReadOnlyAccess  arn:"
         )
 
 
