@@ -68,6 +68,8 @@ Some implemented operations differ from Amazon S3:
   such a part.
 * Trilith supports `If-None-Match` with an ETag on a PUT, and `If-Match` with a `versionId` on a DELETE. Amazon S3
   returns 501 for both.
+* The CORS rules and the tags of a bucket have an ETag, which is `"none"` if they are absent. Their changes honour
+  `If-Match`.
 * A new bucket has `BlockPublicPolicy` and `RestrictPublicBuckets` off. Amazon S3 blocks all public access by default.
 * A bucket without a [default encryption](s3.md#encryption) stores objects in plain. Amazon S3 encrypts all objects.
 * A restore from an [archive](classes.md#archives) is complete when it is answered.

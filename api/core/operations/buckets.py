@@ -1,5 +1,6 @@
 """Operations that create, find, list, configure and delete buckets."""
 
+import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import replace
@@ -16,7 +17,7 @@ from api.core.operations.commits import commit, read
 from api.core.operations.names import check_bucket_name
 from api.runtime.http.cache_control import check_cache_control
 from cluster.config import CODING_PATTERN
-from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused, suppress_unavailable
 from cluster.limits import DRIVE_WAIT_S, LIST_LIMIT_MAX
 from cluster.text import plural
 from metaraft.protocol.client import AccessMetadata, Metadata
@@ -422,14 +423,26 @@ class Buckets:
         _check_bucket_name_possible(name)
         return await read(self._meta, GetBucketSetting(bucket=name, name=setting), call)
 
-    async def set_setting(self, name: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Store a bucket setting, or remove it if `value` is None.
+    async def set_setting(
+        self, name: str, setting: str, value: bytes | None, call: Call, if_match: tuple[str, ...] | None = None
+    ) -> None:
+        """Store a bucket setting, or remove it if `value` is None. With `if_match`, the `setting_etag` of the stored
+        value must be among those tags.
 
-        `api.core.operations.settings` defines the format. Raises Refused (NoSuchBucket, BadSetting).
+        `api.core.operations.settings` defines the format. Raises Refused (NoSuchBucket, BadSetting,
+        PreconditionFailed).
         """
         _check_bucket_name_possible(name)
-        command = SetBucketSetting(bucket=name, name=setting, value=value)
-        await commit(self._meta, command, call, call.idempotency_key("SetBucketSetting", name, "", (setting, value)))
+        if if_match is None:
+            command = SetBucketSetting(bucket=name, name=setting, value=value)
+            key = call.idempotency_key("SetBucketSetting", name, "", (setting, value))
+            await commit(self._meta, command, call, key)
+            return None
+        before = (await self.get_setting(name, setting, call)).value
+        if setting_etag(before) in if_match or (if_match == ("*",) and before is not None):
+            with suppress_unavailable("SettingChanged"):
+                return await self.replace_setting(name, setting, before, value, call, value)
+        raise Refused("PreconditionFailed", "the setting has changed since it was read; read it again")
 
     async def replace_setting(
         self, name: str, setting: str, before: bytes | None, after: bytes | None, call: Call, change: object
@@ -552,6 +565,11 @@ class _BucketDeletion:
                 if error.code != "NoSuchUpload":
                     errors.append(error)
                     return
+
+
+def setting_etag(stored: bytes | None) -> str:
+    """Return the entity tag, without quotes, of a setting's stored value. An absent setting has the tag `none`."""
+    return "none" if stored is None else hashlib.sha256(stored).hexdigest()[:32]
 
 
 def _check_bucket_name_possible(name: str) -> None:

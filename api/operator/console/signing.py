@@ -28,11 +28,11 @@ class SessionKey:
 
 
 def sign_with_session_key(request: Request, key: SessionKey, service: str, body: bytes, now: float) -> Request:
-    """Return a copy of the request with `body`, signed for `service`. User-Agent is the only original header that is
-    kept."""
+    """Return a copy of the request with `body`, signed for `service`. User-Agent and If-Match are the only original
+    headers that are kept."""
     md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
     headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest(), **key.headers}
     target = f"{canonical_paths(request.path)[0]}?{path_or_query_as_sent(request.query)}"
     headers |= sign_headers(key, request.method, target, headers, now, service)
-    agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
-    return replace(request, headers=agent | headers, body=InMemoryBody(body), length=len(body))
+    kept = {name: value for name, value in request.headers.items() if name in ("user-agent", "if-match")}
+    return replace(request, headers=kept | headers, body=InMemoryBody(body), length=len(body))

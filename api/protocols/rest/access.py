@@ -10,6 +10,7 @@ from api.core.operations.permissions.access_modes import AccessMode, AccessRepor
 from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import request, services
+from api.runtime.http.conditions import parse_entity_tags
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
@@ -32,27 +33,33 @@ class NewPublicFolder(msgspec.Struct, forbid_unknown_fields=True):
 @blueprint.get("/buckets/<name:bucket>/policy")
 @described(action="s3:GetBucketPolicy", returns=dict[str, Any])
 async def get_policy() -> Response:
-    """Get the bucket policy as it was set."""
-    policy = await services.access.policy(request.bucket, request.call)
-    return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
+    """Get the bucket policy as it was set. Send its ETag in `If-Match` for a conditional change."""
+    policy, etag = await services.access.policy_with_etag(request.bucket, request.call)
+    return Response(200, (("content-type", "application/json"), ("etag", f'"{etag}"')), policy, length=len(policy))
 
 
 @blueprint.put("/buckets/<name:bucket>/policy")
-@described(action="s3:PutBucketPolicy", body=dict[str, Any], headers=(CONFIRM_REMOVAL_HEADER,))
+@described(action="s3:PutBucketPolicy", body=dict[str, Any], headers=(CONFIRM_REMOVAL_HEADER, "If-Match"))
 async def put_policy() -> Response:
     """Replace the bucket policy. Returns 204."""
     document = await request.read_body(POLICY_BODY_BYTES_MAX, "policy_body_bytes_max")
     confirmed = request.message.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
-    await services.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
+    await services.access.set_policy(
+        request.bucket, document, request.call, request.context, confirmed=confirmed, if_match=_if_match()
+    )
     return Response(204)
 
 
 @blueprint.delete("/buckets/<name:bucket>/policy")
-@described(action="s3:DeleteBucketPolicy")
+@described(action="s3:DeleteBucketPolicy", headers=("If-Match",))
 async def delete_policy() -> Response:
     """Delete the bucket policy. Returns 204, even if there is none."""
-    await services.access.delete_policy(request.bucket, request.call)
+    await services.access.delete_policy(request.bucket, request.call, _if_match())
     return Response(204)
+
+
+def _if_match() -> tuple[str, ...] | None:
+    return parse_entity_tags(request.message.headers.get("if-match"), weak=False)
 
 
 @blueprint.get("/buckets/<name:bucket>/access")

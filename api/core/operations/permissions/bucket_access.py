@@ -29,7 +29,7 @@ from api.core.access.policies.json_text import TEXT_BYTES_MAX
 from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
 from api.core.access.policies.public_access import blocks_acl, blocks_policy
 from api.core.access.principal import Context
-from api.core.operations.buckets import Buckets
+from api.core.operations.buckets import Buckets, setting_etag
 from api.core.operations.permissions.access_modes import (
     AccessMode,
     AccessReport,
@@ -94,23 +94,34 @@ class BucketAccess:
     async def policy(self, bucket: str, call: Call) -> bytes:
         """Return a bucket's policy exactly as it was set. Raises Refused (NoSuchBucketPolicy) if the bucket has
         none."""
+        return (await self.policy_with_etag(bucket, call))[0]
+
+    async def policy_with_etag(self, bucket: str, call: Call) -> tuple[bytes, str]:
+        """Return the result of `policy`, and the entity tag for a conditional change."""
         found = (await self.buckets.get_setting(bucket, BUCKET_POLICY, call)).value
         if found is None:
             raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
-        return stored_policy_document(found.decode()).encode()
+        return stored_policy_document(found.decode()).encode(), setting_etag(found)
 
     async def set_policy(
-        self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
+        self,
+        bucket: str,
+        document: bytes,
+        call: Call,
+        context: Context,
+        *,
+        confirmed: bool = False,
+        if_match: tuple[str, ...] | None = None,
     ) -> None:
-        """Replace a bucket's policy. Raises the errors of `check_policy`."""
+        """Replace a bucket's policy. Raises the errors of `check_policy` and of `Buckets.set_setting`."""
         if self.buckets.like_minio:
             if (adapted := adapt_minio_policy_to_s3(document, bucket)) is None:
-                await self.delete_policy(bucket, call)
+                await self.delete_policy(bucket, call, if_match)
                 return
             document = adapted
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
         stored = encode_stored_policy(_policy_document_to_store(document, policy).decode(), policy.incarnations)
-        await self.buckets.set_setting(bucket, BUCKET_POLICY, stored.encode(), call)
+        await self.buckets.set_setting(bucket, BUCKET_POLICY, stored.encode(), call, if_match)
 
     async def check_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
@@ -136,9 +147,9 @@ class BucketAccess:
         await self.authorizer.check_bucket_rules(bucket, call, accept)
         return policy
 
-    async def delete_policy(self, bucket: str, call: Call) -> None:
+    async def delete_policy(self, bucket: str, call: Call, if_match: tuple[str, ...] | None = None) -> None:
         """Delete the policy, if there is one."""
-        await self.buckets.set_setting(bucket, BUCKET_POLICY, None, call)
+        await self.buckets.set_setting(bucket, BUCKET_POLICY, None, call, if_match)
 
     async def get_access_mode(self, bucket: str, call: Call) -> AccessReport:
         """Return the access mode of a bucket (its preset for anonymous access), and any other settings that make the

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from api.core.access.call import Call
-from api.core.operations.buckets import Buckets
+from api.core.operations.buckets import Buckets, setting_etag
 from cluster.errors import UNDECODABLE, Corrupt, suppress_unavailable
 
 
@@ -24,9 +24,16 @@ class Setting[T]:
         (UnreadableSetting)."""
         return self._decode_stored_value(bucket, (await buckets.get_setting(bucket, self._name, call)).value)
 
-    async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
-        """Set the value; None removes it. Raises Refused (NoSuchBucket, BadSetting)."""
-        await buckets.set_setting(bucket, self._name, _encode_value(value), call)
+    async def get_with_etag(self, buckets: Buckets, bucket: str, call: Call) -> tuple[T | None, str]:
+        """Return the result of `get`, and the entity tag for a conditional `put`."""
+        stored = (await buckets.get_setting(bucket, self._name, call)).value
+        return self._decode_stored_value(bucket, stored), setting_etag(stored)
+
+    async def put(
+        self, buckets: Buckets, bucket: str, value: T | None, call: Call, if_match: tuple[str, ...] | None = None
+    ) -> None:
+        """Set the value; None removes it. Raises the errors of `Buckets.set_setting`."""
+        await buckets.set_setting(bucket, self._name, _encode_value(value), call, if_match)
 
     async def update(
         self, buckets: Buckets, bucket: str, modify: Callable[[T | None], T | None], call: Call, change: object

@@ -19,6 +19,7 @@ from api.protocols.s3.protocol.operations import OPERATIONS
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.protocols.s3.protocol.xml_setting import XmlSetting
+from api.runtime.http.conditions import parse_entity_tags
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 
@@ -43,19 +44,24 @@ class ConfigurationHandlers:
         return table
 
     async def handle_setting[T](self, setting: XmlSetting[T], request: S3Request) -> Response:
-        """Read, replace or delete a setting. Raises Refused (NoSuchBucket, and the errors of the setting)."""
+        """Read, replace or delete a setting. Unlike in S3, a read has an ETag, and some changes honour If-Match.
+
+        Raises Refused (NoSuchBucket, PreconditionFailed, and the errors of the setting).
+        """
         bucket, call = request.bucket, request.call
+        condition = request.headers.get("if-match") if request.operation.uses_header("if-match") else None
+        if_match = parse_entity_tags(condition, weak=False)
         if request.operation.method == "DELETE":
-            await setting.stored.put(self.buckets, bucket, None, call)
+            await setting.stored.put(self.buckets, bucket, None, call, if_match)
             return no_content_response()
         if request.operation.method == "PUT":
             document = await read_document(request, setting.root, bytes_max=setting.bytes_max)
-            await setting.stored.put(self.buckets, bucket, setting.parse(document), call)
+            await setting.stored.put(self.buckets, bucket, setting.parse(document), call, if_match)
             return no_content_response() if setting.put_status == 204 and not request.like_minio else empty_response()
-        value = await setting.stored.get(self.buckets, bucket, call) or setting.default
-        if value is None:
+        stored, etag = await setting.stored.get_with_etag(self.buckets, bucket, call)
+        if (value := stored or setting.default) is None:
             raise Refused(setting.absent_code, setting.absent_message, detail={"bucket": bucket})
-        return xml_response(setting.write(value))
+        return xml_response(setting.write(value), ("etag", f'"{etag}"'))
 
     async def report_not_configured(self, request: S3Request) -> Response:
         """Handle a request for an unsupported configuration by reporting it as unset. Deleting it succeeds.

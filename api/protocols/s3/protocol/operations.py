@@ -167,11 +167,23 @@ OPERATIONS: tuple[Operation, ...] = (
         errors=("IllegalVersioningConfigurationException", "InvalidBucketState", "InvalidRequest", *_DOCUMENT_ERRORS),
     ),
     _bucket("GetBucketTagging", "GET", "tagging", errors=("NoSuchTagSet",)),
-    _bucket("PutBucketTagging", "PUT", "tagging", understood=_DIGESTS, errors=("InvalidTag", *_DOCUMENT_ERRORS)),
-    _bucket("DeleteBucketTagging", "DELETE", "tagging"),
+    _bucket(
+        "PutBucketTagging",
+        "PUT",
+        "tagging",
+        understood=(*_DIGESTS, "if-match"),
+        errors=("InvalidTag", "PreconditionFailed", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketTagging", "DELETE", "tagging", understood=("if-match",), errors=("PreconditionFailed",)),
     _bucket("GetBucketCors", "GET", "cors", errors=("NoSuchCORSConfiguration",)),
-    _bucket("PutBucketCors", "PUT", "cors", understood=_DIGESTS, errors=("InvalidRequest", *_DOCUMENT_ERRORS)),
-    _bucket("DeleteBucketCors", "DELETE", "cors"),
+    _bucket(
+        "PutBucketCors",
+        "PUT",
+        "cors",
+        understood=(*_DIGESTS, "if-match"),
+        errors=("InvalidRequest", "PreconditionFailed", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketCors", "DELETE", "cors", understood=("if-match",), errors=("PreconditionFailed",)),
     _bucket("GetBucketEncryption", "GET", "encryption", errors=("ServerSideEncryptionConfigurationNotFoundError",)),
     _bucket(
         "PutBucketEncryption", "PUT", "encryption", understood=_DIGESTS, errors=("InvalidArgument", *_DOCUMENT_ERRORS)

@@ -126,6 +126,8 @@ async def test_the_expected_owner_of_a_copy_source_is_checked(s3: Composed) -> N
 async def test_an_operation_succeeds_if_its_conditions_hold(s3: Composed) -> None:
     etag = (await s3.put("new", b"x")).headers["etag"]
     for name in operations_with(header="if-match"):
+        if "Bucket" in name:  # its ETag is that of a setting, as in settings/test_conditions.py
+            continue
         on_key = EXAMPLES[name].target.startswith("/bucket/key")
         there = (await s3.head("key")).headers["etag"] if on_key else etag
         for said in (
