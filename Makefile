@@ -26,7 +26,7 @@ SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2;
 help:
 	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
 	@echo 'make chaos      kill the nodes of a temporary cluster under load for a minute, and check that no write is lost'
-	@echo 'make test       run the linter, the type checker and the quick tests'
+	@echo 'make test       run the linters, the type checker and the quick tests'
 	@echo 'make test-slow  run the slower tests that need no real processes'
 	@echo 'make test-guarantees  test each guarantee on real processes, and test boto3, the AWS CLI and rclone'
 	@echo 'make test-full  run all other checks, resuming an interrupted run; PARTS=... selects parts from tests/parts.py'
@@ -70,6 +70,8 @@ chaos: $(INSTALLED)
 lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	@.ci/packages lint
+	$(BIN)/python -m tests.clients.console.lint
 
 types: setup
 	$(BIN)/mypy
