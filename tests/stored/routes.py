@@ -275,6 +275,7 @@ _CONSOLE = [
     Step("POST /console/zip", 200, "application/zip", b"{ticket}"),
     Step("GET /console/api/places", 200, '"may_create":true'),
     Step("GET /console/api/offers", 200, '"pages":[', query="?bucket=bucket"),
+    Step("GET /console/api/offers/settings", 200, '"actions":[', query="?bucket=bucket"),
     Step("GET /console/api/endpoint", 200, '"region"'),
     Step("GET /console/api/credentials", 403, "temporary credentials"),
     Step("GET /console/api/ldap", 200, '"offered":false'),

@@ -184,6 +184,10 @@ def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: PresignedLin
     async def offers() -> ResponseReturnValue:
         return to_quart_response(await gate.describe_folder(request.message, g.key))
 
+    @blueprint.get("/offers/settings")
+    async def setting_changes() -> ResponseReturnValue:
+        return to_quart_response(await gate.list_setting_changes(request.message, g.key))
+
     @blueprint.get("/places")
     async def places() -> ResponseReturnValue:
         return to_quart_response(await gate.list_places(request.message, g.key))

@@ -88,6 +88,10 @@ class ApiGateway:
         """Return the pages and actions that the session may use in a folder."""
         return await self.navigation.describe_folder(_with_session_key(request, request.path, key))
 
+    async def list_setting_changes(self, request: Request, key: SessionKey) -> Response:
+        """Return the actions with which the session may change a bucket's settings."""
+        return await self.navigation.list_setting_changes(_with_session_key(request, request.path, key))
+
     async def plan_zip_download(self, request: Request, key: SessionKey) -> Response:
         """Return a summary of the zip file for the selected objects, and a ticket for downloading the file."""
         return await self.zips.plan_download(_with_session_key(request, request.path, key))
@@ -120,7 +124,8 @@ class ApiGateway:
         response = await self.s3_api(sign_with_session_key(replace(request, path=path), key, "s3", body, time.time()))
         if response.status >= 400:
             return _xml_error_to_json(response, "Error", request.request_id)
-        return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None)
+        etag = [header for header in response.headers if header[0] == "etag"]
+        return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None, *etag)
 
     async def forward_iam(self, request: Request, key: SessionKey) -> Response:
         """Forward a request to the IAM API. The body is a JSON object with the action and its parameters.

@@ -27,6 +27,11 @@ _SETTINGS = """
     BucketPolicy BucketVersioning BucketCORS BucketTagging BucketWebsite BucketObjectLockConfiguration
     EncryptionConfiguration InventoryConfiguration LifecycleConfiguration ReplicationConfiguration
 """
+_SETTING_CHANGES = (
+    *(f"s3:Put{name}" for name in _SETTINGS.split()),
+    "s3:PutBucketPublicAccessBlock",
+    "s3:DeleteBucket",
+)
 _ACTIONS_BY_PAGE = {
     "search": ("s3:ListBucket",),
     "changes": ("s3:ListBucket",),
@@ -132,6 +137,15 @@ class Navigation:
             return json_response(200, FolderOffers([], []))
         keeps_past = bool(found.bucket.snapshot or found.bucket.history_ms)
         return json_response(200, FolderOffers(pages, actions, found.bucket.versioning, keeps_past))
+
+    async def list_setting_changes(self, request: Request) -> Response:
+        """Return the `actions` with which the session may change the `bucket` in the query string.
+
+        Raises the same errors as `describe_folder`.
+        """
+        bucket, (call, context) = parse_query(request.query).get("bucket", ""), await self._begin(request)
+        allowed = [action for action in _SETTING_CHANGES if await self._allows_any([action], bucket, call, context)]
+        return json_response(200, {"actions": allowed})
 
     async def _begin(self, request: Request) -> tuple[Call, Context]:
         principal, *_ = await self.authenticator.authenticate_request(request)

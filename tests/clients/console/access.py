@@ -31,6 +31,7 @@ def look(visitor: Visitor, name: str) -> None:
 
 def choose(visitor: Visitor, field: str, name: str) -> None:
     visitor.field(field).select_option(label=name)
+    visitor.press("Attach" if field.startswith("Attach") else "Add")
     visitor.page.get_by_role("button", name=f"Remove {name}").wait_for()
 
 

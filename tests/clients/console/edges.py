@@ -12,7 +12,7 @@ def add_an_edge(visitor: Visitor) -> None:
     visitor.audit()
     visitor.finish("New edge", "Add the edge")
     assert visitor.field("Token").input_value().startswith("trilith-edge-")
-    visitor.finish("The token of lisbon", "Close")
+    visitor.finish("The token of lisbon", "I have saved it")
     visitor.see("not started")
     visitor.audit()
     visitor.press("Remove lisbon")

@@ -21,15 +21,15 @@ def code_a_bucket(visitor: Visitor) -> None:
     page.get_by_role("radio", name="Erasure coding").check()
     fragments = page.get_by_label("Data and parity fragments")
     fragments.fill("4+2")
-    visitor.press("Save")
     visitor.see("4+2 needs 6 disks")
     fragments.fill("auto")
-    visitor.press("Estimate")
     visitor.see("The bucket would use 1.5 MiB on the disks, instead of 3.0 MiB.")
     visitor.audit()
     visitor.finish("Copies or erasure coding", "Save")
     visitor.see("Objects of 1 MiB or more use erasure coding 2+1.")
     page.get_by_text("are being converted").wait_for(state="detached")
+    visitor.go("buckets")
+    page.get_by_role("row", name="coded").get_by_text("EC 2+1").wait_for()
     visitor.go("cluster")
     for scheme in ("with 3 copies", "with erasure coding 2+1"):
         page.get_by_text(re.compile(rf"About \d.* usable for new objects {re.escape(scheme)}\.")).wait_for()
@@ -57,13 +57,33 @@ def compress_a_bucket(visitor: Visitor) -> None:
     visitor.see("which saves 99 %")
 
 
+def read_rewrite(visitor: Visitor) -> None:
+    """A rewrite that a disabled key blocks is shown with its progress and its cause, until the key is enabled."""
+    visitor.call("PUT", "rest/buckets/blocked")
+    visitor.call("PUT", "rest/buckets/blocked/objects/large", LARGE)
+    visitor.call("POST", "operator/kms", '{"name": "paused"}')
+    visitor.call("PUT", "rest/buckets/blocked/encryption", '{"mode": "SSE-KMS", "key": "paused"}')
+    visitor.call("PUT", "operator/kms/paused", '{"enabled": false}')
+    visitor.call("PUT", "rest/buckets/blocked/encryption/existing")
+    visitor.go("settings/blocked")
+    visitor.see("The rewrite is blocked: the key 'paused' is disabled")
+    visitor.audit()
+    visitor.go("buckets")
+    visitor.audit()
+    visitor.press("blocked: rewrite blocked", "link")
+    bar = visitor.page.get_by_role("progressbar", name="1 version with 1.0 MiB left, 0 done")
+    bar.wait_for()
+    visitor.call("PUT", "operator/kms/paused", '{"enabled": true}')
+    bar.wait_for(state="detached")
+
+
 def add_transition(visitor: Visitor) -> None:
     """The form of a rule offers the classes that the cluster has."""
     visitor.call("PUT", "rest/buckets/aging")
     visitor.go("settings/aging")
     visitor.press("Add a rule")
     visitor.see("Move to a colder storage class").click()
-    assert visitor.page.locator("dialog[open] option").all_inner_texts() == ["GLACIER"]
+    assert visitor.page.locator("dialog[open] option").all_inner_texts() == ["GLACIER", "GLACIER"]
     visitor.field("Move objects after (days)").fill("30")
     visitor.field("Move previous versions after (days)").fill("7")
     visitor.press("Preview")

@@ -17,7 +17,7 @@ def notify_a_target(visitor: Visitor) -> None:
         visitor.audit()
         visitor.finish("New target", "Add the target")
         assert visitor.field("Signing secret").input_value().startswith("whsec_")
-        visitor.finish("The webhook's secret", "Close")
+        visitor.finish("The webhook's secret", "I have saved it")
         visitor.press("Test")
         visitor.see("Connection refused")
 
@@ -32,6 +32,9 @@ def notify_a_target(visitor: Visitor) -> None:
         visitor.page.evaluate(f"() => fetch('{place}', {options})")
         visitor.go("targets")
         visitor.see("1 waiting")
+        visitor.page.get_by_role("button", name="Skip the oldest event").wait_for()
+        visitor.go("buckets")
+        visitor.press("default: notification errors", "link")
         visitor.press("Skip the oldest event")
         visitor.finish("Skip an event", "Skip")
         visitor.page.locator("td[data-name=Missed]", has_text="1").wait_for()

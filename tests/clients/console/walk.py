@@ -29,6 +29,7 @@ from storage import (
     code_a_bucket,
     compress_a_bucket,
     edit_classes,
+    read_rewrite,
     restore_from_archive,
 )
 from targets import notify_a_target
@@ -107,12 +108,18 @@ def use_keyboard(visitor: Visitor) -> None:
     assert page.evaluate("() => document.activeElement.textContent") == "note.txt"
 
 
+def choose_access(visitor: Visitor, level: str) -> None:
+    visitor.page.get_by_role("radio", name=level).check()
+    visitor.press("Save")
+
+
 def change_settings(visitor: Visitor) -> None:
     """Access, a policy that is checked while it is written, a website, CORS, and what would be decided."""
     page = visitor.page
     visitor.go("settings/pictures")
-    page.get_by_role("radio", name="Public").check()
+    choose_access(visitor, "Public")
     visitor.see("The access level is saved.")
+    visitor.press("Change the policy")
     editor = visitor.field("Policy in JSON")
     text = editor.input_value()
     assert '"Principal": "*"' in text
@@ -123,6 +130,8 @@ def change_settings(visitor: Visitor) -> None:
     visitor.field("Object key").fill("cat.png")
     visitor.press("Simulate")
     visitor.see("Allowed by statement 1")
+    visitor.audit()
+    visitor.finish("Bucket policy", "Cancel")
     visitor.press("Set the quota")
     visitor.field("Maximum size (GiB)").fill("2")
     visitor.finish("Quota", "Save")
@@ -132,8 +141,8 @@ def change_settings(visitor: Visitor) -> None:
     visitor.finish("Rate limits", "Save")
     visitor.see("At most 900 requests per second.")
     visitor.press("Add a site")
-    visitor.field("Site").fill("https://www.example.com")
-    page.locator("form:has(.rule)").get_by_role("button", name="Save").click()
+    visitor.field("Sites").fill("https://www.example.com")
+    visitor.finish("CORS rule", "Save")
     visitor.see("The CORS rules are saved.")
     visitor.press("Serve as a website")
     visitor.field("Error page").fill("404.html")
@@ -144,6 +153,7 @@ def change_settings(visitor: Visitor) -> None:
     assert visitor.field("Error page").input_value() == "404.html"
     visitor.finish("Website", "Cancel")
     visitor.press("Turn off")
+    visitor.finish("Turn off the website", "Turn off")
     visitor.see("still public through the access mode public-read")
     page.locator(".notice.bad").get_by_role("button").click()
     visitor.see("The public objects of this bucket can be served")
@@ -156,15 +166,16 @@ def change_settings(visitor: Visitor) -> None:
     page.get_by_role("row", name="pictures public").wait_for()
     assert page.get_by_text("public", exact=True).count() == 1
     visitor.go("settings/pictures")
-    page.get_by_role("radio", name="Private").check()
+    choose_access(visitor, "Private")
+    page.get_by_role("button", name="Undo").wait_for(state="detached")
     visitor.press("Change the public access settings")
     visitor.field("Refuse new public policies").check()
     visitor.audit()
     visitor.finish("Block public access", "Save")
     visitor.see("New public policies are refused. ACLs are off.")
-    page.get_by_role("radio", name="Public").click()
+    choose_access(visitor, "Public")
     visitor.see("refuses public policies")
-    visitor.press("Close message")
+    visitor.press("Undo")
 
 
 def set_lifecycle(visitor: Visitor) -> None:
@@ -178,9 +189,11 @@ def set_lifecycle(visitor: Visitor) -> None:
     visitor.finish("New rule", "Add the rule")
     visitor.see("Objects in <b>logs/")
     visitor.press("Disable")
+    visitor.finish("Disable the rule", "Disable")
     visitor.see("Disabled")
     visitor.audit()
     visitor.press("Remove the rule logs")
+    visitor.finish("Remove the rule", "Remove")
     visitor.see("No rules. A rule deletes")
 
 
@@ -261,6 +274,7 @@ def encrypt_an_object(visitor: Visitor) -> None:
     visitor.press("Disable")
     visitor.finish("Disable the key", "Disable")
     visitor.press("Enable")
+    visitor.call("DELETE", "rest/buckets/salaries/encryption")
     visitor.press("Remove")
     visitor.page.get_by_label("Type the name of the key").fill("pay")
     visitor.finish("Remove the key", "Remove permanently")
@@ -307,6 +321,7 @@ def write_policy(visitor: Visitor) -> None:
     visitor.finish("New policy", "Create")
     visitor.press("Readers", "link")
     visitor.page.get_by_label("Attach to a user").select_option("ann")
+    visitor.press("Attach")
     visitor.page.get_by_role("button", name="Remove ann").wait_for()
 
 
@@ -402,6 +417,7 @@ def main(url: str, large: str, count: str) -> None:
             ("encrypted objects", lambda: look_at_encrypted(root)),
             ("coding", lambda: code_a_bucket(root)),
             ("compression", lambda: compress_a_bucket(root)),
+            ("rewrites", lambda: read_rewrite(root)),
             ("transitions", lambda: add_transition(root)),
             ("archives", lambda: restore_from_archive(root)),
             ("storage classes", lambda: edit_classes(root)),

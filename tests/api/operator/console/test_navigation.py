@@ -4,8 +4,10 @@ import json
 
 import pytest
 
+from tests.api.operator.administrators import root_of, statement
 from tests.api.operator.console.signed_in import Browser, signed_in
 from tests.api.users import ANN_SECRET, BOB_SECRET, add, add_ann_and_bob
+from tests.api.whole_cluster import running_cluster
 
 ARN = "arn:aws:s3:::"
 
@@ -92,3 +94,13 @@ async def test_a_user_of_a_folder_learns_its_actions_and_what_a_deletion_destroy
         assert (await eve.call("GET", "/offers?bucket=docs&prefix=private/")).json == {"pages": [], "actions": []}
         offers = (await root.call("GET", "/offers?bucket=docs")).json
         assert offers["actions"] == ["read", "write", "delete", "delete_versions"]
+
+
+async def test_a_session_learns_which_settings_of_a_bucket_it_may_change():
+    async with running_cluster() as cluster:
+        root = await root_of(cluster)
+        tagger = await root.add_user("tagger", statement("Allow", "s3:Get*", "s3:PutBucketTagging"))
+        assert (await tagger.call("GET", "/offers/settings?bucket=default")).json == {
+            "actions": ["s3:PutBucketTagging"]
+        }
+        assert "s3:DeleteBucket" in (await root.call("GET", "/offers/settings?bucket=default")).json["actions"]

@@ -4,11 +4,12 @@ import { html, useMemo, useState } from "../vendor/preact.js";
 import { bucketPath, callApi, hasPermission } from "../parts/api.js";
 import { BucketFailures } from "../parts/bucket_failures.js";
 import { Connect } from "../parts/connect.js";
-import { Dialog, FormDialog } from "../parts/dialog.js";
+import { Dialog, openDialog, openForm } from "../parts/dialog.js";
 import { PublicAccessBadge } from "../parts/public_access_badge.js";
 import { Badge, Empty, WhenLoaded, useLoaded } from "../parts/fields.js";
 import { formatCount, formatSize, plural, shortTime } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
+import { Field, Switch } from "../parts/inputs.js";
 import { notify } from "../parts/notices.js";
 import { useAllowedBucketPages } from "../parts/allowed_pages.js";
 import { navigate, routeUrl } from "../parts/route.js";
@@ -47,22 +48,32 @@ function Bucket({ place: { bucket: name, prefix, created, name: text }, session,
   `;
 }
 
+const NAME_RULE = "3 to 63 lower-case letters, digits, dots and hyphens";
+
+function addBucket() {
+  let created; // so that trying again does not create the bucket twice
+  async function add(draft) {
+    const name = draft.get("name");
+    if (name !== created) await callApi("PUT", bucketPath(name));
+    created = name;
+    if (draft.has("versions")) await callApi("PUT", bucketPath(name, "/versioning"), { versioning: "enabled" });
+    notify(`The bucket ${name} is ready.`);
+  }
+  const fields = html`
+    <${Field} label="Name" name="name" required minlength="3" maxlength="63" pattern="[a-z0-9.\\-]+" title=${NAME_RULE} hint=${NAME_RULE} />
+    <${Switch} name="versions">Keep previous versions of changed and deleted objects<//>
+  `;
+  openForm({ title: "New bucket", action: "Create", fields, onSubmit: add, fieldOf: "name", onDone: () => navigate(["buckets", created, ""]) });
+}
+
+const showConnection = () => openDialog(Dialog, { wide: true, title: "Connect a client", children: html`<${Connect} />` });
+
 export function Buckets({ session, status }) {
   const targets = useLoaded((signal) => hasPermission(session, "ReadTargets") && callApi("GET", "/operator/targets", undefined, { signal }), []);
   const buckets = useLoaded(loadBuckets, []);
-  const [isAdding, setAdding] = useState(false);
-  const [isConnecting, setConnecting] = useState(false);
   const [text, setText] = useState("");
   const shown = useMemo(() => (buckets.data?.places ?? []).filter(({ name }) => name.includes(text.trim())), [buckets.data, text]);
   const mayAdd = buckets.data?.mayAdd;
-
-  async function add(form) {
-    const name = form.get("name").trim();
-    await callApi("PUT", bucketPath(name));
-    if (form.get("versions")) await callApi("PUT", bucketPath(name, "/versioning"), { versioning: "enabled" });
-    notify(`The bucket ${name} is ready.`);
-    navigate(["buckets", name, ""]);
-  }
   const row = (index) => html`<${Bucket} place=${shown[index]} session=${session} status=${status.data} targets=${targets.data?.targets} />`;
   return html`
     <main class="full">
@@ -72,25 +83,14 @@ export function Buckets({ session, status }) {
           <label class="search"><span class="hidden">Find a bucket</span><${Icon} name="search" />
             <input type="search" placeholder="Find a bucket" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
-        <button class="secondary" onClick=${() => setConnecting(true)}>Connect</button>
-        ${mayAdd && html`<button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New bucket</button>`}
+        <button class="secondary" onClick=${showConnection}>Connect</button>
+        ${mayAdd && html`<button onClick=${addBucket}><${Icon} name="plus" /> New bucket</button>`}
       </header>
       <${WhenLoaded} loaded=${buckets}>${() => {
         if (!buckets.data.places.length) return html`<${Empty} icon="bucket" title="No buckets yet"><p>${mayAdd ? "A bucket stores objects, and controls who can read and change them." : "Ask an administrator for access to a bucket or a folder."}</p><//>`;
         if (!shown.length) return html`<${Empty} icon="search" title="No matching buckets" />`;
         return html`<${VirtualTable} label="Buckets" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />`;
       }}<//>
-      ${isConnecting && html`<${Dialog} wide title="Connect a client" onClose=${() => setConnecting(false)}><${Connect} /><//>`}
-      ${isAdding && html`
-        <${FormDialog} title="New bucket" action="Create" onSubmit=${add} onClose=${() => setAdding(false)}>
-          <label>Name
-            <input name="name" required minlength="3" maxlength="63" pattern="[a-z0-9.\\-]+" autocapitalize="off" spellcheck="false" autofocus
-              title="3 to 63 lower-case letters, digits, dots and hyphens" />
-            <small>3 to 63 lower-case letters, digits, dots and hyphens</small>
-          </label>
-          <label><input type="checkbox" name="versions" role="switch" /> Keep previous versions of changed and deleted objects</label>
-        <//>
-      `}
     </main>
   `;
 }

@@ -1,70 +1,128 @@
-// The Targets page, with the delivery lag of each bucket, and the notification rules in a bucket's settings. Both need
-// administrative permissions.
+// The Targets page: the webhooks, brokers and stores that the cluster sends to, with the delivery lag of each bucket.
 
 import { html, useState } from "../vendor/preact.js";
-import { callApi, queryString } from "../parts/api.js";
-import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
-import { Badge, CopyField, Empty, WhenLoaded, useLoaded } from "../parts/fields.js";
-import { FolderField } from "../parts/folder_field.js";
+import { ActionButton } from "../parts/action.js";
+import { callApi, getter, hasPermission, operatorPath, queryString } from "../parts/api.js";
+import { SecretDialog, openConfirm, openDialog, openForm } from "../parts/dialog.js";
+import { Badge, CopyField, Empty, WhenLoaded, useCurrent } from "../parts/fields.js";
 import { duration, formatCount, relativeTime } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
-import { notify, notifyError } from "../parts/notices.js";
+import { Checkboxes, Field, Switch, splitList } from "../parts/inputs.js";
+import { LimitField, readLimit } from "../parts/limit_field.js";
+import { notify } from "../parts/notices.js";
 import { routeUrl } from "../parts/route.js";
 
 const REFRESH_MS = 5000;
-
+const MIB = 2 ** 20;
 const LOSSES = ["encryption", "tags", "lock", "headers"];
 
-const EVENTS = [
-  ["s3:ObjectCreated:*", "Created", true],
-  ["s3:ObjectRemoved:*", "Deleted", true],
-  ["s3:LifecycleExpiration:*", "Expired", true],
-  ["s3:LifecycleTransition", "Moved to another class", false],
-  ["s3:ObjectRestore:*", "Restored from an archive", false],
-  ["s3:ObjectTagging:*", "Tags changed", false],
-];
+const loadTargets = async (signal) => (await getter(operatorPath("targets"))(signal)).targets;
 
-const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}`;
-const useTargets = () => useLoaded(async (signal) => (await callApi("GET", path("targets"), undefined, { signal })).targets, [], REFRESH_MS);
+export const useTargets = () => useCurrent(loadTargets, [], REFRESH_MS);
 
-const State = ({ delivery: { failing, lag, lag_s } }) => html`
+// With `isStale`, the latest reload has failed.
+export const DeliveryState = ({ delivery: { failing, lag, lag_s }, isStale }) => (isStale ? html`<${Badge}>unknown<//>` : html`
   <${Badge} kind=${failing ? "bad" : "good"}>${failing ? "failing" : lag ? "sending" : "up to date"}<//>
   ${lag > 0 && ` ${formatCount(lag)} waiting, the oldest for ${duration(lag_s)}`}
-`;
+`);
 
-function NewTarget({ onAdded, onClose }) {
-  async function add(form) {
-    const given = Object.fromEntries([...form].filter(([, value]) => value));
-    onAdded(await callApi("POST", path("targets"), { ...given, allow: given.allow ? ["*"] : [] }));
-  }
+// ---- adding and changing
+
+// Returns the settings of a target as the server accepts them. The server never returns the password.
+const settingsOf = ({ url = "", user = "", allow = ["root"], format = "aws", region = "", bytes_per_s = 0, losses = [] }) => ({ url, user, allow, format, region, bytes_per_s, losses });
+
+function TargetFields({ target }) {
+  const { url, user, allow, format, region, bytes_per_s: rate, losses } = settingsOf(target);
+  const [isStore, setStore] = useState(target.kind === "s3");
   return html`
-    <${FormDialog} title="New target" action="Add the target" onSubmit=${add} onClose=${onClose}>
-      <label>Name<input name="name" required maxlength="64" spellcheck="false" autocapitalize="off" /></label>
-      <label>URL<input name="url" required placeholder="https://example.com/hook, or kafka://host/topic" spellcheck="false" autocapitalize="off" /></label>
-      <p class="muted">To replicate or back up to another store, enter s3+https://host/bucket, with its access key as the user and its secret key as the password.</p>
-      <label>User<input name="user" placeholder="Optional" autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
-      <label>Password or token<input name="secret" type="password" placeholder="Optional" autocomplete="new-password" /></label>
-      <label><input type="checkbox" name="format" value="minio" /> Send events in MinIO's format</label>
-      <label><input type="checkbox" name="allow" /> Allow all users to send their buckets' events to this target</label>
-    <//>
+    ${!target.name && html`<${Field} label="Name" name="name" required maxlength="64" />`}
+    <${Field} label="URL" name="url" required value=${url} placeholder="https://example.com/hook, or kafka://host/topic" onInput=${(event) => setStore(/^s3\+/i.test(event.target.value))}
+      hint="To replicate or back up to another store, enter s3+https://host/bucket, with its access key as the user and its secret key as the password." />
+    <${Field} label="User" name="user" value=${user} placeholder="Optional" autocomplete="off" />
+    <${Field} label="Password or token" name="secret" type="password" placeholder=${target.name ? "Unchanged" : "Optional"} autocomplete="new-password" />
+    ${target.name && !isStore && html`<${Switch} name="forget">Remove the stored password or token<//>`}
+    <${Field} label="Users whose buckets may use this target" name="allow" value=${allow.join(", ")} hint="Enter * for all users." />
+    ${isStore ? html`
+      <div class="pair">
+        <${Field} label="Region" name="region" value=${region} placeholder="Optional" />
+        <${LimitField} label="MiB per second" name="mib" unit=${MIB} value=${rate} />
+      </div>
+      <${Checkboxes} legend="If this store cannot keep them, replicas may lack their" name="losses" values=${losses} options=${LOSSES} />
+    ` : html`<${Switch} name="minio" checked=${format === "minio"}>Send events in MinIO's format<//>`}
   `;
 }
 
-function Target({ target, onChange }) {
-  const [dialog, setDialog] = useState(null);
-  const [isTesting, setTesting] = useState(false);
+// Returns the settings that the form has changed. The server keeps the others.
+function changesOf(draft, target) {
+  const typed = {
+    url: draft.get("url").trim(),
+    user: draft.get("user").trim(),
+    allow: splitList(draft.get("allow")),
+    ...(draft.has("region")
+      ? { region: draft.get("region").trim(), bytes_per_s: readLimit(draft, "mib", MIB) ?? 0, losses: draft.getAll("losses") }
+      : { format: draft.has("minio") ? "minio" : "aws" }),
+    ...((draft.get("secret") || draft.has("forget")) && { secret: draft.get("secret") }),
+  };
+  const before = settingsOf(target);
+  return Object.fromEntries(Object.entries(typed).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(before[name])));
+}
+
+const showSigningSecret = ({ signing_secret: secret }) => secret && openDialog(SecretDialog, {
+  title: "The webhook's secret",
+  children: html`
+    <p>The webhook verifies the signatures of events with this secret. The secret is shown only once.</p>
+    <${CopyField} label="Signing secret" text=${secret} />
+  `,
+});
+
+const TARGET_FORM = { fieldOf: { TargetExists: "name", NoSuchUser: "allow", MissingExtra: "url" }, onDone: showSigningSecret };
+
+const addTarget = () => openForm({
+  ...TARGET_FORM,
+  title: "New target",
+  action: "Add the target",
+  fields: html`<${TargetFields} target=${{}} />`,
+  onSubmit: (draft) => callApi("POST", operatorPath("targets"), { name: draft.get("name").trim(), ...changesOf(draft, {}) }),
+});
+
+const changeTarget = (name) => openForm({
+  ...TARGET_FORM,
+  title: "Change the target",
+  async load(signal) {
+    const target = (await loadTargets(signal)).find((one) => one.name === name);
+    if (!target) throw new Error(`The target ${name} was removed.`);
+    return target;
+  },
+  edited: settingsOf,
+  fields: (target) => html`<${TargetFields} target=${target} />`,
+  onSubmit: (draft, target) => callApi("PUT", operatorPath("targets", name), changesOf(draft, target)),
+  notice: "The target is saved.",
+});
+
+const removeTarget = (name) => openConfirm({
+  title: "Remove the target",
+  action: "Remove",
+  text: html`The target <strong>${name}</strong> will be removed, together with its notification rules and their undelivered events.`,
+  onSubmit: () => callApi("DELETE", operatorPath("targets", name) + queryString({ force: true })),
+});
+
+const skipEvent = (name, bucket) => openConfirm({
+  title: "Skip an event",
+  action: "Skip",
+  text: html`The target will never receive the oldest undelivered event of <strong>${bucket}</strong>.`,
+  onSubmit: () => callApi("POST", operatorPath("targets", name, "skip"), { bucket }),
+});
+
+// ---- the page
+
+function Target({ target, mayChange, isStale }) {
   const [abilities, setAbilities] = useState([]);
   async function test() {
-    setTesting(true);
-    await callApi("POST", path("targets", target.name, "test")).then(({ ok, error, warning, abilities: found = [] }) => {
-      setAbilities(found);
-      return ok ? notify(`${target.name} passed the test${warning ? `, but ${warning}` : ""}.`) : notifyError(new Error(error));
-    }, notifyError);
-    setTesting(false);
+    const { ok, error, warning, abilities: found = [] } = await callApi("POST", operatorPath("targets", target.name, "test"));
+    setAbilities(found);
+    if (!ok) throw new Error(error);
+    notify(`${target.name} passed the test${warning ? `, but ${warning}` : ""}.`);
   }
-  const remove = () => callApi("DELETE", path("targets", target.name) + queryString({ force: true })).then(onChange);
-  const allow = (form) => callApi("PUT", path("targets", target.name), { losses: form.getAll("losses") }).then(onChange);
-  const skip = () => callApi("POST", path("targets", target.name, "skip"), { bucket: dialog.bucket }).then(onChange);
   return html`
     <section class="card">
       <h2>${target.name} <${Badge}>${target.kind}<//></h2>
@@ -81,97 +139,35 @@ function Target({ target, onChange }) {
           <tbody>${target.buckets.map((each) => html`
             <tr>
               <th scope="row"><a href=${routeUrl(["settings", each.bucket])}>${each.bucket}</a></th>
-              <td data-name="State"><${State} delivery=${each} /></td>
+              <td data-name="State"><${DeliveryState} delivery=${each} isStale=${isStale} /></td>
               <td data-name="Delivered" class="number">${formatCount(each.delivered)}</td>
               <td data-name="Missed" class="number">${formatCount(each.missed)}</td>
               <td data-name="Last error">${each.error ? `${each.error} (${relativeTime(each.error_time)})` : "–"}
-                ${each.failing > 0 && html` <button class="link" onClick=${() => setDialog(each)}>Skip the oldest event</button>`}</td>
+                ${mayChange && each.failing > 0 && html` <button class="link" onClick=${() => skipEvent(target.name, each.bucket)}>Skip the oldest event</button>`}</td>
             </tr>
           `)}</tbody>
         </table>
       `}
-      <div class="actions">
-        <button class="secondary" aria-busy=${isTesting ? "true" : "false"} disabled=${isTesting} onClick=${test}>Test</button>
-        ${target.kind === "s3" && html`<button class="secondary" onClick=${() => setDialog("losses")}>Allow partial replicas</button>`}
-        <button class="secondary" onClick=${() => setDialog("remove")}><${Icon} name="trash" /> Remove</button>
-      </div>
-      ${dialog === "losses" && html`<${FormDialog} title="Allow partial replicas" action="Save" onSubmit=${allow} onClose=${() => setDialog(null)}>
-        <fieldset><legend>If this store cannot keep them, replicas may lack their</legend><div class="choices">
-          ${LOSSES.map((loss) => html`<label><input type="checkbox" name="losses" value=${loss} defaultChecked=${target.losses?.includes(loss)} /> ${loss}</label>`)}
-        </div></fieldset><//>`}
-      ${dialog === "remove" && html`<${Confirm} title="Remove the target" action="Remove" onSubmit=${remove} onClose=${() => setDialog(null)}>
-        The target <strong>${target.name}</strong> will be removed, together with its notification rules and their undelivered events.<//>`}
-      ${dialog?.bucket && html`<${Confirm} title="Skip an event" action="Skip" onSubmit=${skip} onClose=${() => setDialog(null)}>
-        The target will never receive the oldest undelivered event of <strong>${dialog.bucket}</strong>.<//>`}
+      ${mayChange && html`
+        <div class="actions">
+          <${ActionButton} class="secondary" onRun=${test}>Test<//>
+          <button class="secondary" aria-label=${`Change ${target.name}`} onClick=${() => changeTarget(target.name)}>Change</button>
+          <button class="secondary" aria-label=${`Remove ${target.name}`} onClick=${() => removeTarget(target.name)}><${Icon} name="trash" /> Remove</button>
+        </div>
+      `}
     </section>
   `;
 }
 
-export function Targets() {
+export function Targets({ session }) {
   const targets = useTargets();
-  const [isAdding, setAdding] = useState(false);
-  const [secret, setSecret] = useState("");
-  const added = (target) => {
-    setSecret(target.signing_secret ?? "");
-    targets.reload();
-  };
+  const mayChange = hasPermission(session, "ManageTargets");
   return html`
     <main>
-      <header class="title"><h1>Targets</h1><button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New target</button></header>
+      <header class="title"><h1>Targets</h1>${mayChange && html`<button onClick=${addTarget}><${Icon} name="plus" /> New target</button>`}</header>
       <${WhenLoaded} loaded=${targets}>${(found) => (found.length
-        ? found.map((target) => html`<${Target} key=${target.name} target=${target} onChange=${targets.reload} />`)
+        ? found.map((target) => html`<${Target} key=${target.name} target=${target} mayChange=${mayChange} isStale=${Boolean(targets.error)} />`)
         : html`<${Empty} icon="send" title="No targets"><p>A target is a webhook or a broker for the events of buckets, or another S3 store for replication and backups.</p><//>`)}<//>
-      ${isAdding && html`<${NewTarget} onAdded=${added} onClose=${() => setAdding(false)} />`}
-      ${secret && !isAdding && html`
-        <${Dialog} title="The webhook's secret" onClose=${() => setSecret("")}>
-          <p>The webhook verifies the signatures of events with this secret. The secret is shown only once.</p>
-          <${CopyField} label="Signing secret" text=${secret} />
-        <//>
-      `}
     </main>
-  `;
-}
-
-function NewRule({ targets, onAdd, onClose }) {
-  const add = (form) => onAdd({ ...Object.fromEntries(form), events: form.getAll("events"), id: `${form.get("target")}-${Date.now().toString(36)}` });
-  return html`
-    <${FormDialog} title="New notification" action="Add the notification" onSubmit=${add} onClose=${onClose}>
-      <label>Target<select name="target" required>${targets.map(({ name }) => html`<option value=${name}>${name}</option>`)}</select></label>
-      <fieldset><legend>Events</legend><div class="choices">
-        ${EVENTS.map(([value, text, isDefault]) => html`<label><input type="checkbox" name="events" value=${value} defaultChecked=${isDefault} /> ${text}</label>`)}
-      </div></fieldset>
-      <${FolderField} />
-      <label>Keys that end with<input name="suffix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
-    <//>
-  `;
-}
-
-const describeEvents = (events) => events.map((event) => EVENTS.find(([value]) => value === event)?.[1] ?? event).join(", ");
-
-export function Notifications({ bucket }) {
-  const rulesPath = path("notifications", bucket);
-  const found = useLoaded((signal) => callApi("GET", rulesPath, undefined, { signal }), [rulesPath]);
-  const targets = (useTargets().data ?? []).filter(({ kind }) => kind !== "s3");
-  const [isAdding, setAdding] = useState(false);
-  const deliveryOf = (rule) => targets.find(({ name }) => name === rule.target)?.buckets.findLast((each) => each.bucket === bucket);
-  const remove = ({ id }) => callApi("DELETE", rulesPath + queryString({ id })).then(found.reload, notifyError);
-  return html`
-    <section class="card">
-      <h2>Notifications</h2>
-      <${WhenLoaded} loaded=${found}>${({ rules }) => html`
-        ${rules.map((rule) => html`
-          <div class="inline" key=${rule.id}>
-            <span><strong>${rule.target}</strong>: ${describeEvents(rule.events)}${(rule.prefix || rule.suffix) && ` in ${rule.prefix}*${rule.suffix}`}
-              ${" "}${deliveryOf(rule) && html`<${State} delivery=${deliveryOf(rule)} />`}</span>
-            <button class="quiet" aria-label=${`Remove the notification to ${rule.target}`} onClick=${() => remove(rule)}><${Icon} name="trash" /></button>
-          </div>
-        `)}
-        <div class="inline"><span>${rules.length === 0 && "None. A notification sends an event to a target, such as a webhook or a queue, whenever an object changes."}</span>
-          ${targets.length > 0
-            ? html`<button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a notification</button>`
-            : html`<a class="secondary" role="button" href=${routeUrl(["targets"])}>Add a target first</a>`}</div>
-      `}<//>
-      ${isAdding && html`<${NewRule} targets=${targets} onAdd=${(rule) => callApi("POST", rulesPath, rule).then(found.reload)} onClose=${() => setAdding(false)} />`}
-    </section>
   `;
 }

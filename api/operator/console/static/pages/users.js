@@ -1,30 +1,26 @@
 // The Users page: users with their permissions and access keys.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
-import { callApi, hasPermission, queryString } from "../parts/api.js";
-import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
-import { Badge, Empty, WhenLoaded, useLoaded } from "../parts/fields.js";
+import { callApi, callIam, hasPermission, operatorPath, queryString } from "../parts/api.js";
+import { Dialog, openConfirm, openForm } from "../parts/dialog.js";
+import { Badge, Empty, WhenLoaded, useCurrent } from "../parts/fields.js";
 import { fullTime, plural, relativeTime } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
-import { notify, notifyError } from "../parts/notices.js";
+import { Field, Select } from "../parts/inputs.js";
 import { navigate, routeUrl } from "../parts/route.js";
 import { VirtualTable } from "../parts/virtual_table.js";
 import { Groups, Policies } from "./access/attached.js";
-import { NewKey } from "./access/own_keys.js";
+import { InlinePolicies } from "./access/inline_policies.js";
+import { KeyButtons, showNewKey } from "./access/keys.js";
+import { GrantFields, PermissionFields, grantsOf } from "./access/permission_fields.js";
 import { Quota } from "./settings/quota.js";
 import { RateLimits } from "./settings/rates.js";
 
-const PERMISSIONS = [
-  ["read", "Read"],
-  ["write", "Write"],
-  ["delete", "Delete"],
-  ["list", "List"],
-  ["past", "Read snapshots"],
-  ["snapshot", "Take snapshots"],
-  ["import", "Import version IDs and dates"],
-  ["all", "Everything, including settings"],
-];
 const DAY_MS = 86400000;
+const LIFETIMES = [["0", "Never"], ["7", "7 days"], ["30", "30 days"], ["365", "1 year"]];
+const GRANTS_POLICY = "rights"; // the inline policy that holds a user's grants, as in `api/core/access/permissions.py`
+
+const showAll = () => navigate(["users"]);
 
 async function loadUsers(signal) {
   const users = [];
@@ -37,60 +33,37 @@ async function loadUsers(signal) {
   return users;
 }
 
-const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}`;
-
-// ---- permissions
-
-const isPartialName = (resource) => resource.includes("/") && !resource.endsWith("/");
-
-// Returns { grants } from a form, or {} if the form does not select specific buckets. A name means a folder, unless the
-// user asks for partial names.
-function grantsFromForm(form) {
-  if (["all", "none"].includes(form.get("kind"))) return {};
-  const partial = form.has("partial_name") ? { partial_name: true } : {};
-  const asFolder = (resource) => (isPartialName(resource) && !partial.partial_name ? `${resource}/` : resource);
-  const grants = form.getAll("resource").map((resource, row) => ({ buckets: [resource.includes("/") ? asFolder(resource.trimStart()) : resource.trim()], rights: form.getAll(`permissions-${row}`) }));
-  return { grants: grants.filter(({ buckets }) => buckets[0]), ...partial };
-}
-
-const NEW_ROW = { resource: "", rights: ["read", "list"] };
-
-// The permission fields, with one row for each bucket or folder. `current` holds the existing grants; if it is set, the
-// choice `all` is not offered.
-function PermissionFields({ all, none, isNarrow = false, current }) {
-  const [kind, setKind] = useState(isNarrow || current ? "some" : "all");
-  const [rows, setRows] = useState(current?.flatMap((grant) => grant.buckets.map((resource) => ({ resource, rights: grant.rights }))) ?? [NEW_ROW]);
-  const [hadPartialName] = useState(rows.some(({ resource }) => isPartialName(resource)));
-  const setResource = (row, resource) => setRows(rows.map((one, at) => (at === row ? { ...one, resource } : one)));
-  return html`
-    ${!current && html`
-      <fieldset class="options">
-        <legend>Permissions</legend>
-        <label><input type="radio" name="kind" value="all" checked=${kind === "all"} onChange=${() => setKind("all")} /><span>${all}</span></label>
-        <label><input type="radio" name="kind" value="some" checked=${kind === "some"} onChange=${() => setKind("some")} /><span>Selected actions in selected buckets</span></label>
-        ${none && html`<label><input type="radio" name="kind" value="none" checked=${kind === "none"} onChange=${() => setKind("none")} /><span>${none}</span></label>`}
-      </fieldset>
-    `}
-    ${kind === "some" && html`
-      ${rows.map(({ resource, rights: permissions }, row) => html`
-        <label>Bucket or folder
-          <input name="resource" required=${rows.length === 1} value=${resource} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" onInput=${(event) => setResource(row, event.target.value)} />
-        </label>
-        <fieldset><legend>Allowed actions</legend><div class="choices">
-          ${PERMISSIONS.map(([value, text]) => html`<label><input type="checkbox" name=${`permissions-${row}`} value=${value} defaultChecked=${permissions.includes(value)} /> ${text}</label>`)}
-        </div></fieldset>
-      `)}
-      ${rows.some(({ resource }) => isPartialName(resource)) && html`
-        <label><input type="checkbox" role="switch" name="partial_name" defaultChecked=${hadPartialName} /> Include all keys that begin with a name that has no trailing slash</label>
-      `}
-      <button type="button" class="link" onClick=${() => setRows([...rows, NEW_ROW])}>Add a bucket or folder</button>
-    `}
-  `;
+async function loadUser(name, signal) {
+  const user = (await loadUsers(signal)).find((one) => one.name === name);
+  if (!user) throw new Error(`The user ${name} was deleted.`);
+  return user;
 }
 
 // ---- keys
 
-function Key({ entry, mayChange, onChange, onRemove }) {
+const expiryOf = (draft) => (Number(draft.get("days")) ? new Date(Date.now() + draft.get("days") * DAY_MS).toISOString() : null);
+
+const addKey = (user) => openForm({
+  title: "New access key",
+  action: "Create",
+  fields: html`
+    <${Field} label="Description" name="description" maxlength="200" placeholder="Backup of the office" />
+    <${Select} label="Expires after" name="days" options=${LIFETIMES} />
+    <${PermissionFields} all="All permissions of the user" initial="all" />
+  `,
+  onSubmit: (draft) => callApi("POST", operatorPath("users", user, "keys"), { description: draft.get("description"), expires: expiryOf(draft), ...grantsOf(draft) }),
+  onDone: (made) => showNewKey(made),
+});
+
+const changeExpiry = (user, accessKey) => openForm({
+  title: "Expiry of the key",
+  load: async (signal) => (await loadUser(user, signal)).keys.find((key) => key.access_key === accessKey)?.expires,
+  fields: (expires) => html`<${Select} label="Expires after" name="days" options=${expires ? [["same", `As before: ${fullTime(expires)}`], ...LIFETIMES] : LIFETIMES} />`,
+  onSubmit: (draft) => draft.get("days") !== "same" && callApi("PUT", operatorPath("keys", accessKey), { expires: expiryOf(draft) }),
+});
+
+function Key({ user, entry, mayChange }) {
+  const path = operatorPath("keys", entry.access_key);
   const expired = entry.expires && new Date(entry.expires) < new Date();
   const facts = [
     entry.used ? `used ${relativeTime(entry.used)}` : "never used",
@@ -103,8 +76,8 @@ function Key({ entry, mayChange, onChange, onRemove }) {
       <span><code>${entry.access_key}</code>${!entry.active && html` <${Badge} kind="warn">inactive<//>`}${expired && html` <${Badge} kind="warn">expired<//>`}
         <small>${facts.join(" · ")}</small></span>
       ${mayChange && html`
-        <button class="link" onClick=${() => onChange({ active: !entry.active })}>${entry.active ? "Deactivate" : "Activate"}</button>
-        <button class="quiet" aria-label=${`Delete the key ${entry.access_key}`} title="Delete" onClick=${onRemove}><${Icon} name="trash" /></button>
+        <button class="link" aria-label=${`Expiry of the key ${entry.access_key}`} onClick=${() => changeExpiry(user, entry.access_key)}>Expiry</button>
+        <${KeyButtons} accessKey=${entry.access_key} isActive=${entry.active} setActive=${(active) => callApi("PUT", path, { active })} remove=${() => callApi("DELETE", path)} />
       `}
     </li>
   `;
@@ -114,65 +87,50 @@ function Key({ entry, mayChange, onChange, onRemove }) {
 
 const accountOf = (arn) => arn.split(":")[4];
 
-function User({ user, session, onChange, onClose }) {
-  const mayChange = hasPermission(session, "ManageUsers");
-  const [dialog, setDialog] = useState(null);
-  const close = () => setDialog(null);
-  const done = (text) => () => { notify(text); onChange(); };
-  async function addKey(form) {
-    const days = Number(form.get("days"));
-    const expires = days ? new Date(Date.now() + days * DAY_MS).toISOString() : null;
-    const made = await callApi("POST", path("users", user.name, "keys"), { description: form.get("description"), expires, ...grantsFromForm(form) });
-    onChange();
-    setTimeout(setDialog, 0, { made }); // after the form has closed
-  }
-  const setKey = (key, change) => callApi("PUT", path("keys", key), change).then(done("The key was updated."), notifyError);
-  return html`
-    <${Dialog} side title=${user.name} onClose=${onClose}>
-      <section>
-        <h3>Permissions ${mayChange && user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("permissions")}>Change</button>`}</h3>
-        ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="muted">None.</p>`}
-      </section>
-      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" mayChange=${hasPermission(session, "ManageQuotas")} /></section>`}
-      <section><h3>Rate limits</h3><${RateLimits} path=${path("users", user.name, "limits")} mayChange=${hasPermission(session, "ManageQuotas")} /></section>
-      ${accountOf(user.arn) === accountOf(session.arn) && html`
-        <${Policies} kind="User" name=${user.name} mayChange=${mayChange} onChange=${onChange} />
-        <${Groups} user=${user.name} mayChange=${mayChange} onChange=${onChange} />
-      `}
-      <section>
-        <h3>Access keys ${mayChange && html`<button class="link" onClick=${() => setDialog("key")}>New key</button>`}</h3>
-        <ul class="keys">${user.keys.map((entry) => html`
-          <${Key} key=${entry.access_key} entry=${entry} mayChange=${mayChange} onChange=${(change) => setKey(entry.access_key, change)} onRemove=${() => setDialog({ remove: entry.access_key })} />
-        `)}</ul>
-      </section>
-      ${mayChange && html`<footer><button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete the user</button></footer>`}
+const changePermissions = (name) => openForm({
+  title: "Change permissions",
+  load: (signal) => loadUser(name, signal),
+  edited: ({ grants }) => grants,
+  fields: ({ grants, rights: permissions }) => html`
+    <p class="muted">Clear a bucket or folder name to remove its permissions.${permissions.length > Math.min(grants.length, 1) && " The user's other policies stay in force."}</p>
+    <${GrantFields} grants=${grants} />
+  `,
+  onSubmit(draft, { grants }) {
+    const wanted = grantsOf(draft);
+    if (wanted.grants.length) return callApi("PUT", operatorPath("users", name), wanted);
+    return grants.length > 0 && callIam("DeleteUserPolicy", { UserName: name, PolicyName: GRANTS_POLICY });
+  },
+});
 
-      ${dialog === "permissions" && html`
-        <${FormDialog} title="Change permissions" action="Save" onClose=${close} onSubmit=${async (form) => { await callApi("PUT", path("users", user.name), grantsFromForm(form)); onChange(); }}>
-          <p class="muted">Clear a bucket or folder name to remove its permissions.${user.rights.length > 1 && " The user's other policies stay in force."}</p>
-          <${PermissionFields} current=${user.grants} />
-        <//>
+const deleteUser = (name) => openConfirm({
+  title: "Delete the user",
+  action: "Delete",
+  text: html`<strong>${name}</strong> and its access keys will be deleted. The user's buckets are kept.`,
+  onSubmit: () => callApi("DELETE", operatorPath("users", name)),
+  onDone: showAll,
+});
+
+function User({ user: { name, arn, rights: permissions, grants, keys }, session }) {
+  const [mayChange, mayLimit] = ["ManageUsers", "ManageQuotas"].map((action) => hasPermission(session, action));
+  const isInAccount = accountOf(arn) === accountOf(session.arn);
+  return html`
+    <${Dialog} side title=${name} onClose=${showAll}>
+      <section>
+        <h3>Permissions ${mayChange && (isInAccount || grants.length > 0) && html`<button class="link" onClick=${() => changePermissions(name)}>Change</button>`}</h3>
+        ${permissions?.length ? html`<ul class="plain">${permissions.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="muted">None.</p>`}
+      </section>
+      ${arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${operatorPath("users", name, "quota")} kind="user" mayChange=${mayLimit} /></section>`}
+      <section><h3>Rate limits</h3><${RateLimits} path=${operatorPath("users", name, "limits")} mayChange=${mayLimit} /></section>
+      ${isInAccount && html`
+        <${InlinePolicies} kind="User" name=${name} except=${grants.length > 0 && GRANTS_POLICY} mayChange=${mayChange} />
+        <${Policies} kind="User" name=${name} mayChange=${mayChange} />
+        <${Groups} user=${name} mayChange=${mayChange} />
       `}
-      ${dialog === "key" && html`
-        <${FormDialog} title="New access key" action="Create" onSubmit=${addKey} onClose=${close}>
-          <label>Description<input name="description" maxlength="200" placeholder="Backup of the office" /></label>
-          <label>Expires after
-            <select name="days"><option value="0">Never</option><option value="7">7 days</option><option value="30">30 days</option><option value="365">1 year</option></select>
-          </label>
-          <${PermissionFields} all="All permissions of the user" />
-        <//>
-      `}
-      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${close} />`}
-      ${dialog?.remove && html`
-        <${Confirm} title="Delete the key" action="Delete" onClose=${close} onSubmit=${async () => { await callApi("DELETE", path("keys", dialog.remove)); onChange(); }}>
-          Applications and people that use <code>${dialog.remove}</code> lose access immediately.
-        <//>
-      `}
-      ${dialog === "delete" && html`
-        <${Confirm} title="Delete the user" action="Delete" onClose=${close} onSubmit=${async () => { await callApi("DELETE", path("users", user.name)); onChange(); onClose(); }}>
-          <strong>${user.name}</strong> and its access keys will be deleted. The user's buckets are kept.
-        <//>
-      `}
+      <section>
+        <h3>Access keys ${mayChange && html`<button class="link" onClick=${() => addKey(name)}>New key</button>`}</h3>
+        <ul class="keys">${keys.map((entry) => html`<${Key} key=${entry.access_key} user=${name} entry=${entry} mayChange=${mayChange} />`)}</ul>
+      </section>
+      ${mayChange && html`<footer><button class="danger" onClick=${() => deleteUser(name)}><${Icon} name="trash" /> Delete the user</button></footer>`}
     <//>
   `;
 }
@@ -181,20 +139,26 @@ function User({ user, session, onChange, onClose }) {
 
 const COLUMNS = [{ name: "Name" }, { name: "Permissions", className: "wide" }, { name: "Keys", className: "number" }, { name: "Last used", className: "time" }];
 
+const addUser = () => openForm({
+  title: "New user",
+  action: "Create",
+  fields: html`
+    <${Field} label="Name" name="name" required maxlength="64" />
+    <${PermissionFields} all="Create buckets, with full access to those buckets" none="None yet: attach policies or groups afterwards" initial="some" />
+  `,
+  async onSubmit(draft) {
+    const isEmpty = draft.get("kind") === "none";
+    return { isEmpty, made: await callApi("POST", operatorPath("users"), { name: draft.get("name").trim(), own_account: !isEmpty, ...grantsOf(draft) }) };
+  },
+  fieldOf: { UserExists: "name", BadUser: "name" },
+  onDone: ({ isEmpty, made }) => showNewKey(made, () => isEmpty && navigate(["users"], { show: made.name })),
+});
+
 export function Users({ route, session }) {
-  const users = useLoaded(loadUsers, []);
+  const users = useCurrent(loadUsers);
   const [text, setText] = useState("");
-  const [dialog, setDialog] = useState(null);
   const shown = useMemo(() => (users.data ?? []).filter(({ name }) => name.toLowerCase().includes(text.trim().toLowerCase())), [users.data, text]);
   const open = users.data?.find(({ name }) => name === route.query.show);
-
-  async function add(form) {
-    const name = form.get("name").trim();
-    const isEmpty = form.get("kind") === "none";
-    const made = await callApi("POST", "/operator/users", { name, own_account: !isEmpty, ...grantsFromForm(form) });
-    users.reload();
-    setTimeout(setDialog, 0, { made, next: isEmpty && name });
-  }
   const row = (index) => {
     const { name, rights: permissions, keys } = shown[index];
     const used = keys.map((key) => key.used).filter(Boolean).sort().at(-1);
@@ -213,7 +177,7 @@ export function Users({ route, session }) {
           <label class="search"><span class="hidden">Find a user</span><${Icon} name="search" />
             <input type="search" placeholder="Find a user" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
-        ${hasPermission(session, "ManageUsers") && html`<button onClick=${() => setDialog("add")}><${Icon} name="plus" /> New user</button>`}
+        ${hasPermission(session, "ManageUsers") && html`<button onClick=${addUser}><${Icon} name="plus" /> New user</button>`}
       </header>
       <${WhenLoaded} loaded=${users}>${(all) => {
         if (!all.length) return html`<${Empty} icon="users" title="No users yet"><p>Create a user for each person and application, so that you can revoke their access separately.</p><//>`;
@@ -221,14 +185,7 @@ export function Users({ route, session }) {
         return html`<${VirtualTable} label="Users" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />
           <footer class="foot"><span>${plural(all.length, "user")}</span></footer>`;
       }}<//>
-      ${dialog === "add" && html`
-        <${FormDialog} title="New user" action="Create" onSubmit=${add} onClose=${() => setDialog(null)}>
-          <label>Name<input name="name" required maxlength="64" autocapitalize="off" spellcheck="false" autofocus /></label>
-          <${PermissionFields} all="Create buckets, with full access to those buckets" none="None yet: attach policies or groups afterwards" isNarrow />
-        <//>
-      `}
-      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${() => { setDialog(null); navigate(["users"], { show: dialog.next }); }} />`}
-      ${open && html`<${User} key=${open.name} user=${open} session=${session} onChange=${users.reload} onClose=${() => navigate(["users"])} />`}
+      ${open && html`<${User} key=${open.name} user=${open} session=${session} />`}
     </main>
   `;
 }

@@ -19,7 +19,7 @@ export const onSessionExpired = (handler) => { handleSessionExpired = handler; }
 export const CONSOLE_HEADERS = { "x-console": new URL(".", location.href).pathname };
 
 // Sends a request with `body` as JSON. Returns the response's JSON, or null if it is empty. Throws ApiError on failure.
-export async function callApi(method, path, body, { headers, signal } = {}) {
+export async function callApi(method, path, body, { headers, signal, onResponse } = {}) {
   let response;
   try {
     response = await fetch(`api${path}`, {
@@ -32,6 +32,7 @@ export async function callApi(method, path, body, { headers, signal } = {}) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "NoConnection", "The server cannot be reached. Check the connection and try again.");
   }
+  onResponse?.(response);
   const text = await response.text();
   return parseResponse(response.status, text);
 }
@@ -70,6 +71,18 @@ export const defaultIfNotFound = (fallback) => (error) => {
   throw error;
 };
 
+// Returns { load, save } for a bucket setting that is replaced as a whole. `load` returns { value, etag }, where the value
+// of an absent setting is null. `save(value, loaded)` fails with status 412 if the setting has changed since `loaded`.
+export const storedDocument = (path) => ({
+  async load(signal) {
+    let etag;
+    const onResponse = ({ headers }) => { etag = headers.get("etag")?.replace("W/", ""); }; // a compressing proxy makes it weak
+    const value = await callApi("GET", path, undefined, { signal, onResponse }).catch(defaultIfNotFound(null));
+    return { value, etag: value === null ? '"none"' : etag };
+  },
+  save: (value, { etag }) => callApi(value ? "PUT" : "DELETE", path, value ?? undefined, { headers: etag && { "if-match": etag } }),
+});
+
 export const callIam = (Action, parameters) => callApi("POST", "/iam", { Action, ...parameters });
 
 // Returns whether the session may perform an administrative action, such as `ReadStatus`.
@@ -94,6 +107,7 @@ const encode = encodeURIComponent; // also encodes slashes, because browsers wou
 
 export const bucketPath = (bucket, rest = "") => `/rest/buckets/${encode(bucket)}${rest}`;
 export const objectPath = (bucket, key) => bucketPath(bucket, `/objects/${encode(key)}`);
+export const operatorPath = (...names) => `/operator/${names.map(encode).join("/")}`;
 export const s3Path = (bucket, key, query) => `/s3/${encode(bucket)}${key ? `/${encode(key)}` : ""}?${query}`;
 
 export function queryString(parameters) {

@@ -49,8 +49,7 @@ function useDraft(element) {
 function useFailureInView(element, failure) {
   useLayoutEffect(() => {
     if (!failure) return undefined;
-    const found = element.current.elements[failure.field];
-    const field = found instanceof RadioNodeList ? found[0] : found;
+    const field = [...element.current.elements].find(({ name }) => name === failure.field);
     const folded = field?.closest("details");
     if (folded) folded.open = true;
     field?.setAttribute("aria-invalid", "true");

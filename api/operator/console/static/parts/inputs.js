@@ -33,8 +33,8 @@ export const Switch = ({ checked, children, ...attributes }) => html`
 `;
 
 // Radio buttons. Each of `options` is [value, text, explanation]. With `quiet`, only screen readers get the legend.
-export const Radios = ({ legend, quiet, name, value, options, onChange }) => html`
-  <fieldset class="options" onChange=${({ target }) => onChange?.(target.value)}>
+export const Radios = ({ legend, quiet, name, value, options, disabled, onChange }) => html`
+  <fieldset class="options" disabled=${disabled} onChange=${({ target }) => onChange?.(target.value)}>
     <legend class=${quiet ? "hidden" : ""}>${legend}</legend>
     ${options.map(([each, text, more]) => html`
       <label><input type="radio" name=${name} value=${each} defaultChecked=${each === value} /><span>${more ? html`<strong>${text}</strong><small>${more}</small>` : text}</span></label>
@@ -57,6 +57,11 @@ export function Checkboxes({ legend, name, values = [], options }) {
     </fieldset>
   `;
 }
+
+// The field `name` for the name of a new group, role or policy.
+export const IamNameField = ({ maxlength }) => html`
+  <${Field} label="Name" name="name" required maxlength=${maxlength} pattern="[A-Za-z0-9+=,.@_\\-]+" title="Letters, digits and + = , . @ _ -" />
+`;
 
 // Splits the text of a field into the items of a list.
 export const splitList = (text) => text.split(/[\s,]+/).filter(Boolean);

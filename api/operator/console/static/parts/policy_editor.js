@@ -1,20 +1,40 @@
 // A policy editor. While the user types, the server validates the policy with the same code that authorizes requests.
 // The editor also summarizes each statement in plain English.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
+import { html, useEffect, useId, useState } from "../vendor/preact.js";
 import { callApi, queryString } from "./api.js";
+import { capitalize } from "./format.js";
+import { FieldError, FieldProblem } from "./form.js";
 import { Icon } from "./icons.js";
 import { summarizePolicy } from "./policy_summary.js";
 
 const DEBOUNCE_MS = 400;
 
-const checkUrl = (bucket) => `/operator/access/check${queryString({ bucket })}`;
+export const formatPolicy = (policy) => JSON.stringify(policy, null, 2);
 
-// Edits a policy document in the form field `name`. `bucket` is set for a bucket policy, and omitted for a user policy.
-// `mayCheck` means that the session may call the validation route; other users see errors only when they save. Warnings
-// point out the parts of the policy that have no effect.
-export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
+// Returns the text of a policy that IAM has sent, which is URL-encoded.
+export const formatIamPolicy = (document) => formatPolicy(JSON.parse(decodeURIComponent(document)));
+
+// Returns the policy in the text of a `PolicyEditor`, or null if the text is empty.
+export function parsePolicy(text) {
+  try {
+    return text.trim() ? JSON.parse(text) : null;
+  } catch (error) {
+    throw new FieldError("policy", `The policy is not valid JSON: ${error.message}`);
+  }
+}
+
+export const Statements = ({ summaries }) => summaries.length > 0 && html`
+  <ol class="statements">${summaries.map(({ text, denies }) => html`<li class=${denies ? "denies" : ""}>${text}</li>`)}</ol>
+`;
+
+// The form field `policy`, with the initial text `initial`. `bucket` is set for a bucket policy, and `kind` is "trust" for
+// the trust policy of a role. `mayCheck` means that the session may call the validation route; other users see errors only
+// when they save. Warnings point out the parts of the policy that have no effect.
+export function PolicyEditor({ initial, bucket, kind, mayCheck }) {
+  const [value, setValue] = useState(initial);
   const [error, setError] = useState("");
+  const summaryId = useId();
   const [warnings, setWarnings] = useState([]);
   useEffect(() => {
     if (!mayCheck || !value.trim()) {
@@ -25,8 +45,7 @@ export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
     const aborter = new AbortController();
     const timer = setTimeout(async () => {
       try {
-        JSON.parse(value);
-        const checked = await callApi("POST", checkUrl(bucket), JSON.parse(value), { signal: aborter.signal });
+        const checked = await callApi("POST", `/operator/access/check${queryString({ bucket, kind })}`, parsePolicy(value), { signal: aborter.signal });
         setError("");
         setWarnings(checked.warnings ?? []);
       } catch (reason) {
@@ -41,17 +60,14 @@ export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
     };
   }, [value, bucket]);
 
-  const summaries = summarizePolicy(value);
+  const summaries = kind ? [] : summarizePolicy(value);
   return html`
     <div class="policy">
-      <textarea name=${name} class="code" rows="14" spellcheck="false" autocapitalize="off" aria-label="Policy in JSON" aria-invalid=${error ? "true" : undefined}
-        aria-describedby="policy-summary" value=${value} onInput=${(event) => onInput(event.target.value)} />
-      <div id="policy-summary" aria-live="polite">
-        ${error && html`<p class="problem"><${Icon} name="alert" /> <span>${error}</span></p>`}
+      <textarea name="policy" class="code" rows="14" aria-label="Policy in JSON" aria-describedby=${summaryId} value=${value} onInput=${(event) => setValue(event.target.value)} />
+      <div id=${summaryId} aria-live="polite">
+        <${FieldProblem} name="policy" otherwise=${error} />
         ${warnings.map((text) => html`<p class="problem warn"><${Icon} name="alert" /> <span>${text}</span></p>`)}
-        ${summaries.length > 0 && html`
-          <ol class="statements">${summaries.map(({ text, denies }) => html`<li class=${denies ? "denies" : ""}>${text}</li>`)}</ol>
-        `}
+        <${Statements} summaries=${summaries} />
       </div>
     </div>
   `;
@@ -59,27 +75,23 @@ export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
 
 const ACTIONS = ["GetObject", "PutObject", "DeleteObject", "ListBucket", "DeleteObjectVersion", "PutBucketPolicy", "DeleteBucket"];
 
-const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-
-// A form that simulates a request and shows whether it would be allowed. With `bucket` and `document`, the simulation
-// uses `document` as the bucket's policy.
-export function PolicySimulator({ users, bucket, document }) {
+// A form that simulates a request and shows whether it would be allowed. With `bucket`, the simulation uses the text that
+// `getDocument` returns as the bucket's policy.
+export function PolicySimulator({ users, bucket, getDocument }) {
   const [result, setResult] = useState(null);
   async function simulate(event) {
     event.preventDefault();
     const { user, action, resource } = Object.fromEntries(new FormData(event.target));
     const full = bucket ? [bucket, resource].filter(Boolean).join("/") : resource;
     const path = `/operator/access/explain${queryString({ user, action, resource: full })}`;
-    let policy;
     try {
-      policy = document?.trim() ? JSON.parse(document) : undefined;
-      setResult(await callApi("POST", path, policy));
+      setResult(await callApi("POST", path, parsePolicy(getDocument?.() ?? "") ?? undefined));
     } catch (error) {
       setResult({ error: error.message });
     }
   }
   return html`
-    <form class="simulator" onSubmit=${simulate}>
+    <form class="simulator" autocapitalize="off" onSubmit=${simulate} onInput=${() => setResult(null)}>
       <label>User
         <select name="user">
           <option value="">Anonymous</option>
@@ -88,12 +100,12 @@ export function PolicySimulator({ users, bucket, document }) {
       </label>
       <label>Action<select name="action">${ACTIONS.map((name) => html`<option value=${name}>${name}</option>`)}</select></label>
       <label>${bucket ? "Object key" : "Resource"}
-        <input name="resource" placeholder=${bucket ? "2026/cat.jpg" : "photos/2026/cat.jpg"} spellcheck="false" autocapitalize="off" />
+        <input name="resource" placeholder=${bucket ? "2026/cat.jpg" : "photos/2026/cat.jpg"} />
       </label>
       <button type="submit" class="secondary">Simulate</button>
       ${result && html`
         <p class="verdict ${result.allowed ? "good" : "bad"}" role="status">
-          <${Icon} name=${result.allowed ? "check" : "close"} /> ${result.error ?? [result.reason, result.note].filter(Boolean).map(capitalized).join(". ")}
+          <${Icon} name=${result.allowed ? "check" : "close"} /> ${result.error ?? [result.reason, result.note].filter(Boolean).map(capitalize).join(". ")}
         </p>
       `}
     </form>

@@ -36,9 +36,9 @@ function describeResource(arn) {
 }
 
 // Returns a one-sentence summary of a statement from a valid policy.
-export function summarizeStatement(statement) {
+export function summarizeStatement(statement, holder = "The user") {
   const { Effect, Principal, NotPrincipal, Action, NotAction, Resource, NotResource, Condition } = statement;
-  const subject = Principal ? describePrincipal(Principal) : NotPrincipal ? `Anyone except ${describePrincipal(NotPrincipal)}` : "The user";
+  const subject = Principal ? describePrincipal(Principal) : NotPrincipal ? `Anyone except ${describePrincipal(NotPrincipal)}` : holder;
   const verb = Effect === "Deny" ? "may not" : "may";
   const what = NotAction ? `do everything except ${joinWithAnd(toArray(NotAction).map(describeAction))}` : joinWithAnd(toArray(Action).map(describeAction));
   const where = NotResource ? `everywhere except ${joinWithAnd(toArray(NotResource).map(describeResource))}` : joinWithAnd(toArray(Resource).map(describeResource));
@@ -46,10 +46,11 @@ export function summarizeStatement(statement) {
   return `${subject} ${verb} ${what}${where && ` – ${where}`}${when}.`;
 }
 
-// Returns a summary of each statement in a policy document, or [] if the document is not valid JSON.
-export function summarizePolicy(document) {
+// Returns a summary of each statement in a policy document, or [] if the document is not valid JSON. `holder` is
+// the subject of a statement that has no principal.
+export function summarizePolicy(document, holder) {
   try {
-    return toArray(JSON.parse(document).Statement).map((statement) => ({ text: summarizeStatement(statement), denies: statement.Effect === "Deny" }));
+    return toArray(JSON.parse(document).Statement).map((statement) => ({ text: summarizeStatement(statement, holder), denies: statement.Effect === "Deny" }));
   } catch {
     return [];
   }

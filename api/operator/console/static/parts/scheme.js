@@ -6,7 +6,7 @@ import { html, useState } from "../vendor/preact.js";
 export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
   const [isCoded, setCoded] = useState(Boolean(coded));
   const option = (value, name, text) => html`
-    <label><input type="radio" name="kind" checked=${isCoded === value} onChange=${() => setCoded(value)} /><span><strong>${name}</strong><small>${text}</small></span></label>
+    <label><input type="radio" name="kind" value=${name} checked=${isCoded === value} onChange=${() => setCoded(value)} /><span><strong>${name}</strong><small>${text}</small></span></label>
   `;
   return html`
     <fieldset class="options">
@@ -15,7 +15,7 @@ export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
       ${option(true, "Erasure coding", "Objects of 1 MiB or more are split into fragments, which need less space")}
     </fieldset>
     ${isCoded
-      ? html`<label key="coded">Data and parity fragments<input name="coded" required placeholder="4+2" defaultValue=${coded} spellcheck="false" autocapitalize="off" />
+      ? html`<label key="coded">Data and parity fragments<input name="coded" required placeholder="4+2" defaultValue=${coded} />
           <small>4+2 needs six disks, and its data survives the loss of any two. ${hint}</small></label>`
       : html`<label key="copies">Number of copies<input type="number" name="copies" min=${least} required defaultValue=${copies ?? 3} /></label>`}
   `;

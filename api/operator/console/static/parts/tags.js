@@ -1,37 +1,38 @@
 // The tags of an object or of a bucket, and the form that changes them.
 
-import { html, useState } from "../vendor/preact.js";
-import { callApi, defaultIfNotFound, s3Path } from "./api.js";
-import { FormDialog } from "./dialog.js";
-import { Badge, WhenLoaded, useLoaded } from "./fields.js";
+import { html } from "../vendor/preact.js";
+import { s3Path, storedDocument } from "./api.js";
+import { Badge } from "./fields.js";
+import { Field } from "./inputs.js";
+import { SettingRow } from "./rows.js";
+
+const tagsOf = ({ value }) => value?.TagSet?.Tag ?? [];
+const asLine = ({ Key, Value }) => (Value ? `${Key}=${Value}` : Key);
+
+// Parses a line of the form. An unchanged tag is taken from `known`, because its key may contain "=".
+function parseLine(line, known) {
+  const [Key, ...value] = line.split("=");
+  return known.find((tag) => asLine(tag).trim() === line) ?? { Key: Key.trim(), Value: value.join("=").trim() };
+}
+
+const summary = (found) => (tagsOf(found).length
+  ? html`<span class="badges">${tagsOf(found).map(({ Key, Value }) => html`<${Badge}>${Key}${Value && `: ${Value}`}<//>`)}</span>`
+  : "None.");
 
 // Shows and edits the tags of an object, or the tags of the bucket if `objectKey` is omitted.
-export function Tags({ bucket, objectKey = "" }) {
+export function Tags({ bucket, objectKey = "", mayChange = true }) {
   const path = s3Path(bucket, objectKey, "tagging");
-  const [isEditing, setEditing] = useState(false);
-  const found = useLoaded(async (signal) => (await callApi("GET", path, undefined, { signal }).catch(defaultIfNotFound(null)))?.TagSet?.Tag ?? [], [path]);
-  const asLine = ({ Key, Value }) => (Value ? `${Key}=${Value}` : Key);
-  async function save(form) {
-    const Tag = form.get("tags").split("\n").map((line) => line.trim()).filter(Boolean).map((line) => {
-      const [Key, ...value] = line.split("=");
-      return found.data.find((tag) => asLine(tag) === line) ?? { Key: Key.trim(), Value: value.join("=").trim() }; // reuses an unchanged tag, because its key may contain "="
-    });
-    await (Tag.length || objectKey ? callApi("PUT", path, { TagSet: { Tag } }) : callApi("DELETE", path));
-    found.reload();
-  }
-  return html`
-    <${WhenLoaded} loaded=${found}>${(tags) => html`
-      <div class="inline">
-        ${tags.length ? html`<span class="badges">${tags.map(({ Key, Value }) => html`<${Badge}>${Key}${Value && `: ${Value}`}<//>`)}</span>` : html`<span>None.</span>`}
-        <button class="secondary" onClick=${() => setEditing(true)}>Edit the tags</button>
-      </div>
-      ${isEditing && html`
-        <${FormDialog} title="Tags" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
-          <label>One tag per line, up to ${objectKey ? "ten" : "fifty"}
-            <textarea name="tags" rows="6" placeholder="project=website" spellcheck="false" autofocus defaultValue=${tags.map(asLine).join("\n")} />
-          </label>
-        <//>
-      `}
-    `}<//>
-  `;
+  const { load, save } = storedDocument(path);
+  const form = {
+    title: "Tags",
+    fields: (found) => html`
+      <${Field} label=${`One tag per line, up to ${objectKey ? "ten" : "fifty"}`} name="tags" rows="6" placeholder="project=website" value=${tagsOf(found).map(asLine).join("\n")} />
+    `,
+    onSubmit(draft, found) {
+      const Tag = draft.get("tags").split("\n").map((line) => line.trim()).filter(Boolean).map((line) => parseLine(line, tagsOf(found)));
+      return save(Tag.length || objectKey ? { TagSet: { Tag } } : null, found);
+    },
+    fieldOf: "tags",
+  };
+  return html`<${SettingRow} key=${path} load=${load} label="Edit the tags" form=${mayChange && form}>${summary}<//>`;
 }

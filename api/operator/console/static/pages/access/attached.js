@@ -18,16 +18,20 @@ export function Policies({ kind, name, ...rest }) {
   const holder = { [`${kind}Name`]: name };
   const change = (verb) => (PolicyArn) => callIam(`${verb}${kind}Policy`, { ...holder, PolicyArn });
   return html`
-    <${AttachmentList} title="Policies" invite="Attach a policy" add=${change("Attach")} remove=${change("Detach")} ...${rest}
+    <${AttachmentList} title="Policies" invite="Attach a policy" action="Attach" add=${change("Attach")} remove=${change("Detach")} ...${rest}
+      describeRemoval=${(policy) => `The policy ${policy} will no longer apply to ${name}.`}
       load=${iamListLoader(`ListAttached${kind}Policies`, "AttachedPolicies", "PolicyName", holder, "PolicyArn")}
       offered=${iamListLoader("ListPolicies", "Policies", "PolicyName", {}, "Arn")} />
   `;
 }
 
+const describeLeaving = (user, group) => `The policies of the group ${group} will no longer apply to ${user}.`;
+
 export function Groups({ user: UserName, ...rest }) {
   const change = (action) => (GroupName) => callIam(action, { GroupName, UserName });
   return html`
     <${AttachmentList} title="Groups" invite="Add to a group" add=${change("AddUserToGroup")} remove=${change("RemoveUserFromGroup")} ...${rest}
+      describeRemoval=${(group) => describeLeaving(UserName, group)}
       load=${iamListLoader("ListGroupsForUser", "Groups", "GroupName", { UserName })} offered=${iamListLoader("ListGroups", "Groups", "GroupName")} />
   `;
 }
@@ -36,6 +40,7 @@ export function Members({ group: GroupName, ...rest }) {
   const change = (action) => (UserName) => callIam(action, { GroupName, UserName });
   return html`
     <${AttachmentList} title="Members" invite="Add a user" add=${change("AddUserToGroup")} remove=${change("RemoveUserFromGroup")} ...${rest}
+      describeRemoval=${(user) => describeLeaving(user, GroupName)}
       load=${iamListLoader("GetGroup", "Users", "UserName", { GroupName })} offered=${iamListLoader("ListUsers", "Users", "UserName")} />
   `;
 }

@@ -1,22 +1,23 @@
 // The page of groups and roles. A role grants permissions to people who sign in through an identity provider.
 
-import { html, useState } from "../../vendor/preact.js";
-import { callApi, callIam, hasPermission, listAllIam } from "../../parts/api.js";
-import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
-import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { html } from "../../vendor/preact.js";
+import { ActionButton } from "../../parts/action.js";
+import { callIam, getter, hasPermission, listAllIam } from "../../parts/api.js";
+import { Dialog, openConfirm, openForm } from "../../parts/dialog.js";
+import { Badge, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
 import { Icon } from "../../parts/icons.js";
-import { notify, notifyError } from "../../parts/notices.js";
+import { Field, IamNameField, Select } from "../../parts/inputs.js";
+import { PolicyEditor, formatIamPolicy } from "../../parts/policy_editor.js";
 import { navigate, routeUrl } from "../../parts/route.js";
 import { Members, Policies } from "./attached.js";
+import { InlinePolicies } from "./inline_policies.js";
 
 const SESSION_S = 43200; // the maximum session duration of a role
 // The inline policy of a disabled group, as in `api/core/access/permissions.py`.
 const DISABLED = "DisabledGroup";
 const DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}';
 
-const NameField = () => html`
-  <label>Name<input name="name" required maxlength="64" pattern="[A-Za-z0-9+=,.@_\\-]+" title="Letters, digits and + = , . @ _ -" autocapitalize="off" spellcheck="false" autofocus /></label>
-`;
+const show = (query) => navigate(["groups"], query);
 
 // Deletes a group or role. IAM requires that its members and policies are removed first.
 async function deleteEntity(kind, name) {
@@ -41,7 +42,15 @@ function trustPolicy(account, issuer, claim, value) {
 }
 
 // Shows a trust policy as JSON, with a plain-English summary if it has the form that `trustPolicy` generates.
-function TrustPolicy({ document }) {
+function TrustPolicy({ role: { RoleName, AssumeRolePolicyDocument: document }, mayChange }) {
+  const change = () => openForm({
+    title: "Trust policy",
+    wide: true,
+    load: async () => formatIamPolicy((await callIam("GetRole", { RoleName })).Role.AssumeRolePolicyDocument),
+    fields: (text) => html`<${PolicyEditor} initial=${text} kind="trust" mayCheck />`,
+    onSubmit: (draft) => callIam("UpdateAssumeRolePolicy", { RoleName, PolicyDocument: draft.get("policy") }),
+    fieldOf: "policy",
+  });
   const policy = JSON.parse(decodeURIComponent(document));
   const [first, ...others] = [policy.Statement].flat();
   const [[key, value] = []] = Object.entries(first.Condition?.["ForAnyValue:StringEquals"] ?? {});
@@ -49,71 +58,78 @@ function TrustPolicy({ document }) {
   const isSimple = claim && !others.length && JSON.stringify(policy) === trustPolicy(`${first.Principal?.Federated}`.split(":")[4], provider, claim, value);
   return html`
     <section>
-      <h3>Who can assume this role</h3>
+      <h3>Who can assume this role ${mayChange && html`<button class="link" aria-label="Change the trust policy" onClick=${change}>Change</button>`}</h3>
       ${isSimple && html`<p>Users of <code>${provider}</code> whose claim <strong>${claim}</strong> has the value <strong>${value}</strong>.</p>`}
       <details open=${!isSimple}><summary>Trust policy</summary><pre class="code" tabindex="0">${JSON.stringify(policy, null, 2)}</pre></details>
     </section>
   `;
 }
 
-function NewRole({ session, issuers, onCreated, onClose }) {
-  async function add(form) {
-    const { name, issuer, claim, value } = Object.fromEntries(form);
+const addRole = (session, issuers) => openForm({
+  title: "New role",
+  action: "Create",
+  fields: html`
+    <${IamNameField} maxlength="64" />
+    <${Select} label="Identity provider" name="issuer" options=${issuers.map(({ issuer, label }) => [issuer, label])} />
+    <${Field} label="Claim" name="claim" required value="groups" />
+    <${Field} label="Required value" name="value" required placeholder="storage-admins" />
+    <p class="muted">Matching users get this role at sign-in if it is listed under <code>roles</code> in the identity provider's section of <code>cluster.toml</code>.</p>
+  `,
+  onSubmit(draft) {
+    const { name, issuer, claim, value } = Object.fromEntries(draft);
     const AssumeRolePolicyDocument = trustPolicy(session.arn.split(":")[4], issuer, claim.trim(), value.trim());
-    await callIam("CreateRole", { RoleName: name, AssumeRolePolicyDocument, MaxSessionDuration: String(SESSION_S) });
-    onCreated({ role: name });
-  }
-  return html`
-    <${FormDialog} title="New role" action="Create" onSubmit=${add} onClose=${onClose}>
-      <${NameField} />
-      <label>Identity provider<select name="issuer">${issuers.map(({ issuer, label }) => html`<option value=${issuer}>${label}</option>`)}</select></label>
-      <label>Claim<input name="claim" required defaultValue="groups" autocapitalize="off" spellcheck="false" /></label>
-      <label>Required value<input name="value" required placeholder="storage-admins" autocapitalize="off" spellcheck="false" /></label>
-      <p class="muted">Matching users get this role at sign-in if it is listed under <code>roles</code> in the identity provider's section of <code>cluster.toml</code>.</p>
-    <//>
-  `;
-}
+    return callIam("CreateRole", { RoleName: name, AssumeRolePolicyDocument, MaxSessionDuration: String(SESSION_S) });
+  },
+  fieldOf: { EntityAlreadyExists: "name" },
+  onDone: ({ Role }) => show({ role: Role.RoleName }),
+});
+
+const addGroup = () => openForm({
+  title: "New group",
+  action: "Create",
+  fields: html`<${IamNameField} maxlength="64" />`,
+  onSubmit: (draft) => callIam("CreateGroup", { GroupName: draft.get("name") }),
+  fieldOf: "name",
+  onDone: ({ Group }) => show({ group: Group.GroupName }),
+});
 
 function GroupState({ group: GroupName, mayChange }) {
-  const inline = useLoaded(() => listAllIam("ListGroupPolicies", "PolicyNames", { GroupName }), []);
-  const [isDialogOpen, setDialogOpen] = useState(false);
-  async function change(verb, more) {
-    await callIam(`${verb}GroupPolicy`, { GroupName, PolicyName: DISABLED, ...more });
-    notify("The group was updated.");
-    inline.reload();
-  }
+  const inline = useCurrent(() => listAllIam("ListGroupPolicies", "PolicyNames", { GroupName }));
   if (!inline.data) return null;
   const isDisabled = inline.data.includes(DISABLED);
-  const toggle = () => (isDisabled ? change("Delete").catch(notifyError) : setDialogOpen(true));
+  const disable = () => openConfirm({
+    title: "Disable the group",
+    action: "Disable",
+    text: html`All requests by the members of <strong>${GroupName}</strong> will be denied, even those that their other policies allow.`,
+    onSubmit: () => callIam("PutGroupPolicy", { GroupName, PolicyName: DISABLED, PolicyDocument: DISABLING_POLICY }),
+  });
   return html`
     <section>
-      <h3>State ${mayChange && html`<button class="link" onClick=${toggle}>${isDisabled ? "Enable" : "Disable"}</button>`}</h3>
+      <h3>State ${mayChange && (isDisabled
+        ? html`<${ActionButton} class="link" onRun=${() => callIam("DeleteGroupPolicy", { GroupName, PolicyName: DISABLED })}>Enable<//>`
+        : html`<button class="link" onClick=${disable}>Disable</button>`)}</h3>
       <p>${isDisabled ? html`<${Badge} kind="warn">disabled<//> All requests of its members are denied.` : "Its members have the group's permissions."}</p>
     </section>
-    ${isDialogOpen && html`
-      <${Confirm} title="Disable the group" action="Disable" onClose=${() => setDialogOpen(false)} onSubmit=${() => change("Put", { PolicyDocument: DISABLING_POLICY })}>
-        All requests by the members of <strong>${GroupName}</strong> will be denied, even those that their other policies allow.
-      <//>
-    `}
   `;
 }
 
-function EntityDetails({ kind, entity, mayChange, onChange }) {
+function EntityDetails({ kind, entity, mayChange }) {
   const name = entity[`${kind}Name`];
   const word = kind.toLowerCase();
-  const [isConfirmingDelete, setConfirmingDelete] = useState(false);
-  const close = () => navigate(["groups"]);
+  const remove = () => openConfirm({
+    title: `Delete the ${word}`,
+    action: "Delete",
+    text: html`<strong>${name}</strong> will be deleted. ${kind === "Group" ? "Its members are kept, but lose the group's permissions." : "Everyone who uses this role is signed out immediately."}`,
+    onSubmit: () => deleteEntity(kind, name),
+    onDone: () => show(),
+  });
   return html`
-    <${Dialog} side title=${name} onClose=${close}>
+    <${Dialog} side title=${name} onClose=${() => show()}>
       ${kind === "Group" && html`<${GroupState} group=${name} mayChange=${mayChange} />`}
+      <${InlinePolicies} kind=${kind} name=${name} except=${DISABLED} mayChange=${mayChange} />
       <${Policies} kind=${kind} name=${name} mayChange=${mayChange} />
-      ${kind === "Group" ? html`<${Members} group=${name} mayChange=${mayChange} />` : html`<${TrustPolicy} document=${entity.AssumeRolePolicyDocument} />`}
-      ${mayChange && html`<footer><button class="danger" onClick=${() => setConfirmingDelete(true)}><${Icon} name="trash" /> Delete the ${word}</button></footer>`}
-      ${isConfirmingDelete && html`
-        <${Confirm} title=${`Delete the ${word}`} action="Delete" onClose=${() => setConfirmingDelete(false)} onSubmit=${async () => { await deleteEntity(kind, name); onChange(); close(); }}>
-          <strong>${name}</strong> will be deleted. ${kind === "Group" ? "Its members are kept, but lose the group's permissions." : "Everyone who uses this role is signed out immediately."}
-        <//>
-      `}
+      ${kind === "Group" ? html`<${Members} group=${name} mayChange=${mayChange} />` : html`<${TrustPolicy} role=${entity} mayChange=${mayChange} />`}
+      ${mayChange && html`<footer><button class="danger" onClick=${remove}><${Icon} name="trash" /> Delete the ${word}</button></footer>`}
     <//>
   `;
 }
@@ -128,24 +144,17 @@ const EntityList = ({ loaded, kind, empty }) => html`
 
 export function Groups({ route, session }) {
   const mayChange = hasPermission(session, "ManageUsers");
-  const groups = useLoaded(() => listAllIam("ListGroups", "Groups"), []);
-  const roles = useLoaded(() => listAllIam("ListRoles", "Roles"), []);
-  const issuers = useLoaded(() => callApi("GET", "/issuers"), []).data?.issuers ?? [];
-  const [dialog, setDialog] = useState(null);
-  const reload = () => { groups.reload(); roles.reload(); };
-  const showCreated = (shown) => { reload(); navigate(["groups"], shown); };
-  async function addGroup(form) {
-    await callIam("CreateGroup", { GroupName: form.get("name") });
-    showCreated({ group: form.get("name") });
-  }
+  const groups = useCurrent(() => listAllIam("ListGroups", "Groups"));
+  const roles = useCurrent(() => listAllIam("ListRoles", "Roles"));
+  const issuers = useLoaded(getter("/issuers"), []).data?.issuers ?? [];
   const group = groups.data?.find(({ GroupName }) => GroupName === route.query.group);
   const role = roles.data?.find(({ RoleName }) => RoleName === route.query.role);
   return html`
     <main>
       <header class="title">
         <h1>Groups</h1>
-        ${mayChange && issuers.length > 0 && html`<button class="secondary" onClick=${() => setDialog("role")}><${Icon} name="plus" /> New role</button>`}
-        ${mayChange && html`<button onClick=${() => setDialog("group")}><${Icon} name="plus" /> New group</button>`}
+        ${mayChange && issuers.length > 0 && html`<button class="secondary" onClick=${() => addRole(session, issuers)}><${Icon} name="plus" /> New role</button>`}
+        ${mayChange && html`<button onClick=${addGroup}><${Icon} name="plus" /> New group</button>`}
       </header>
       <section class="card">
         <h2>Groups of users</h2>
@@ -159,9 +168,7 @@ export function Groups({ route, session }) {
           <${EntityList} loaded=${roles} kind="Role" empty="No roles yet, so nobody can sign in through an identity provider." />
         </section>
       `}
-      ${dialog === "group" && html`<${FormDialog} title="New group" action="Create" onSubmit=${addGroup} onClose=${() => setDialog(null)}><${NameField} /><//>`}
-      ${dialog === "role" && html`<${NewRole} session=${session} issuers=${issuers} onCreated=${showCreated} onClose=${() => setDialog(null)} />`}
-      ${(group ?? role) && html`<${EntityDetails} key=${(group ?? role).Arn} kind=${group ? "Group" : "Role"} entity=${group ?? role} mayChange=${mayChange} onChange=${reload} />`}
+      ${(group ?? role) && html`<${EntityDetails} key=${(group ?? role).Arn} kind=${group ? "Group" : "Role"} entity=${group ?? role} mayChange=${mayChange} />`}
     </main>
   `;
 }

@@ -1,21 +1,12 @@
 // The page "My keys": the access keys of the signed-in user, or the temporary credentials of a role.
 
 import { html, useState } from "../../vendor/preact.js";
+import { ActionButton } from "../../parts/action.js";
 import { callApi, callIam, listAllIam } from "../../parts/api.js";
-import { Confirm, Dialog } from "../../parts/dialog.js";
-import { Badge, CopyField, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { Badge, CopyField, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
 import { fullTime, relativeTime } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { notifyError } from "../../parts/notices.js";
-
-export const NewKey = ({ made, onClose }) => html`
-  <${Dialog} title="The new access key" onClose=${onClose}>
-    <${CopyField} label="Access key" text=${made.access_key} />
-    <${CopyField} label="Secret key" text=${made.secret_key} />
-    <p class="problem"><${Icon} name="alert" /> The secret key is shown only once.</p>
-    <footer><button onClick=${onClose}>I have saved it</button></footer>
-  <//>
-`;
+import { KeyButtons, showNewKey } from "./keys.js";
 
 // Returns the user's access keys with their last use, or null if the user may not list them.
 async function loadKeys() {
@@ -28,51 +19,37 @@ async function loadKeys() {
   }
 }
 
-function Key({ entry: { AccessKeyId, Status, CreateDate, AccessKeyLastUsed }, isCurrent, onChange, onRemove }) {
+function Key({ entry: { AccessKeyId, Status, CreateDate, AccessKeyLastUsed }, isCurrent }) {
   const isActive = Status === "Active";
   const used = AccessKeyLastUsed && (AccessKeyLastUsed.LastUsedDate ? `used ${relativeTime(AccessKeyLastUsed.LastUsedDate)}` : !isCurrent && "never used");
-  const toggle = () => callIam("UpdateAccessKey", { AccessKeyId, Status: isActive ? "Inactive" : "Active" }).then(onChange, notifyError);
+  const setActive = (active) => callIam("UpdateAccessKey", { AccessKeyId, Status: active ? "Active" : "Inactive" });
   return html`
     <li>
       <span><code>${AccessKeyId}</code>${isCurrent && html` <${Badge} kind="good">this session<//>`}${!isActive && html` <${Badge} kind="warn">inactive<//>`}
         <small>${[`created ${relativeTime(CreateDate)}`, used].filter(Boolean).join(" · ")}</small></span>
-      ${!isCurrent && html`
-        <button class="link" onClick=${toggle}>${isActive ? "Deactivate" : "Activate"}</button>
-        <button class="quiet" aria-label=${`Delete the key ${AccessKeyId}`} title="Delete" onClick=${onRemove}><${Icon} name="trash" /></button>
-      `}
+      ${!isCurrent && html`<${KeyButtons} accessKey=${AccessKeyId} isActive=${isActive} setActive=${setActive} remove=${() => callIam("DeleteAccessKey", { AccessKeyId })} />`}
     </li>
   `;
 }
 
 function UserKeys({ session }) {
-  const keys = useLoaded(loadKeys, []);
-  const [dialog, setDialog] = useState(null);
-  const close = () => setDialog(null);
-  function added({ AccessKey }) {
-    setDialog({ made: { access_key: AccessKey.AccessKeyId, secret_key: AccessKey.SecretAccessKey } });
-    keys.reload();
-  }
+  const keys = useCurrent(loadKeys);
+  const add = () => callIam("CreateAccessKey").then(({ AccessKey }) => showNewKey({ access_key: AccessKey.AccessKeyId, secret_key: AccessKey.SecretAccessKey }));
   return html`
     <header class="title"><h1>My keys</h1>
-      ${keys.data && html`<button onClick=${() => callIam("CreateAccessKey").then(added, notifyError)}><${Icon} name="plus" /> New key</button>`}</header>
+      ${keys.data && html`<${ActionButton} onRun=${add}><${Icon} name="plus" /> New key<//>`}</header>
     <section class="card">
       <h2>Access keys of ${session.name}</h2>
       <${WhenLoaded} loaded=${keys}>${(found) => (found ? html`
         <p class="muted">Use a separate key for each application.${found.some((one) => one.AccessKeyId === session.access_key) && " To replace the key of this session, sign in with another one first."}</p>
         <ul class="keys">${found.map((entry) => html`
-          <${Key} key=${entry.AccessKeyId} entry=${entry} isCurrent=${entry.AccessKeyId === session.access_key} onChange=${keys.reload} onRemove=${() => setDialog({ remove: entry.AccessKeyId })} />
+          <${Key} key=${entry.AccessKeyId} entry=${entry} isCurrent=${entry.AccessKeyId === session.access_key} />
         `)}</ul>
       ` : html`
         <ul class="keys"><li><span><code>${session.access_key}</code> <${Badge} kind="good">this session<//></span></li></ul>
         <p class="muted">To create and delete keys here, ask an administrator for the policy <code>ManageOwnKeys</code>.</p>
       `)}<//>
     </section>
-    ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${close} />`}
-    ${dialog?.remove && html`
-      <${Confirm} title="Delete the key" action="Delete" onClose=${close} onSubmit=${async () => { await callIam("DeleteAccessKey", { AccessKeyId: dialog.remove }); keys.reload(); }}>
-        Applications that use <code>${dialog.remove}</code> lose access immediately.
-      <//>
-    `}
   `;
 }
 
@@ -88,7 +65,7 @@ function TemporaryCredentials({ session, children }) {
         <${CopyField} label="Secret key" text=${keys.secret_key} />
         <${CopyField} label="Session token" text=${keys.session_token} />
         <${CopyField} label="As environment variables" text=${`export AWS_ACCESS_KEY_ID=${keys.access_key} AWS_SECRET_ACCESS_KEY=${keys.secret_key} AWS_SESSION_TOKEN=${keys.session_token}`} />
-      ` : html`<button onClick=${() => callApi("GET", "/credentials").then(setKeys, notifyError)}>Show credentials</button>`}
+      ` : html`<${ActionButton} onRun=${() => callApi("GET", "/credentials").then(setKeys)}>Show credentials<//>`}
     </section>
   `;
 }

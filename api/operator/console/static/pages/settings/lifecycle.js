@@ -1,15 +1,18 @@
-// The lifecycle rules of a bucket: a summary of each rule, and a form that adds a rule and previews its effect.
+// The lifecycle rules of a bucket: a summary of each rule, and a form that edits a rule and previews its effect.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, callApi, queryString } from "../../parts/api.js";
-import { Confirm, FormDialog } from "../../parts/dialog.js";
-import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
-import { FolderField, describePrefix } from "../../parts/folder_field.js";
+import { bucketPath, callApi, defaultIfNotFound, getter, queryString } from "../../parts/api.js";
+import { Badge, WhenLoaded, useCurrent } from "../../parts/fields.js";
+import { FolderField, describePrefix, scopeOf, withPrefix } from "../../parts/folder_field.js";
+import { FieldError } from "../../parts/form.js";
 import { formatCount, formatSize, plural, relativeTime } from "../../parts/format.js";
-import { Icon } from "../../parts/icons.js";
-import { notify, notifyError } from "../../parts/notices.js";
+import { Field, Select } from "../../parts/inputs.js";
+import { AddRow, ItemRow } from "../../parts/rows.js";
+import { ruleList } from "./rule_list.js";
 
+const REFRESH_MS = 10000;
 const NONE = { config: { Rules: [] }, revision: 0 };
+const NEW_RULE = { Filter: { Prefix: "" }, Status: "Enabled" };
 
 // The maximum number of plan pages that the preview reads. Each page covers up to 1,000 matches or 10,000 examined
 // versions.
@@ -18,7 +21,7 @@ const PLAN_PAGES_MAX = 20;
 const CLASSES = ["STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"];
 
 function describeFilter(rule) {
-  const { Prefix, Tag, Tags = Tag ? [Tag] : [], ObjectSizeGreaterThan: above, ObjectSizeLessThan: below } = rule.Filter?.And ?? rule.Filter ?? rule;
+  const { Prefix, Tags = [], ObjectSizeGreaterThan: above, ObjectSizeLessThan: below } = scopeOf(rule);
   return [
     Prefix ? `Objects ${describePrefix(Prefix)}` : "All objects",
     ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
@@ -42,21 +45,30 @@ function describeActions(rule) {
   ].filter(Boolean).join("; ");
 }
 
-function ruleOf(form) {
-  const number = (name) => Number(form.get(name)) || undefined;
-  const move = (name, field) => (number(name) ? [{ [field]: number(name), StorageClass: form.get("class") }] : []);
-  const rule = {
-    ID: form.get("id") || undefined,
-    Filter: { Prefix: form.get("prefix") },
-    Status: "Enabled",
-    Transitions: move("move", "Days"),
-    NoncurrentVersionTransitions: move("move-noncurrent", "NoncurrentDays"),
-    Expiration: { Days: number("days") },
-    NoncurrentVersionExpiration: { NoncurrentDays: number("noncurrent"), NewerNoncurrentVersions: number("keep") },
-    AbortIncompleteMultipartUpload: { DaysAfterInitiation: number("uploads") },
+const describeRule = (rule) => `${describeFilter(rule)}: ${describeActions(rule)}`;
+
+// Returns the transition that the form shows: the first one that has a number of days in the field `days`.
+const shownMove = (moves, days) => moves?.find((move) => days in move);
+
+// Returns the rule `before` with the content of the form. Its other conditions, dates and transitions are kept.
+function ruleOf(draft, before) {
+  const number = (name) => (draft.get(name) ? Number(draft.get(name)) : undefined);
+  const ifAny = (action) => (Object.values(action).some((one) => one !== undefined) ? action : undefined);
+  function movesOf(moves = [], days, name) {
+    const shown = shownMove(moves, days);
+    const typed = number(name) === undefined ? [] : [{ ...shown, [days]: number(name), StorageClass: draft.get(`${name}-class`) }];
+    const all = shown ? moves.flatMap((move) => (move === shown ? typed : move)) : [...moves, ...typed];
+    return all.length ? all : undefined;
+  }
+  const actions = {
+    Expiration: number("days") ? { Days: number("days") } : ifAny({ ...before.Expiration, Days: undefined }),
+    NoncurrentVersionExpiration: ifAny({ NoncurrentDays: number("noncurrent"), NewerNoncurrentVersions: number("keep") }),
+    AbortIncompleteMultipartUpload: ifAny({ DaysAfterInitiation: number("uploads") }),
+    Transitions: movesOf(before.Transitions, "Days", "move"),
+    NoncurrentVersionTransitions: movesOf(before.NoncurrentVersionTransitions, "NoncurrentDays", "move-noncurrent"),
   };
-  if (!["days", "noncurrent", "keep", "uploads", "move", "move-noncurrent"].some(number)) throw new Error("Fill in at least one of the numbers.");
-  return rule;
+  if (!ifAny(actions)) throw new FieldError("days", "Fill in at least one of the numbers.");
+  return { ...withPrefix(before, draft.get("prefix")), ID: draft.get("id") || before.ID, ...actions };
 }
 
 async function previewRule(bucket, rule) {
@@ -76,39 +88,48 @@ async function previewRule(bucket, rule) {
   return cursor === null ? `Today the rule would delete ${found}.` : `Only part of the bucket was examined. In that part, the rule would delete ${found} today.`;
 }
 
-function NewRule({ bucket, classes, onAdd, onClose }) {
+const Days = (props) => html`<${Field} type="number" min="1" max="2147483647" ...${props} />`;
+
+function MoveFields({ name, what, move, days, classes }) {
+  const options = CLASSES.filter((one) => classes.includes(one) || one === move?.StorageClass);
+  return options.length > 0 && html`
+    <div class="pair">
+      <${Days} label=${`Move ${what} after (days)`} name=${name} min="0" value=${move?.[days]} />
+      <${Select} label=${`Class for ${what}`} name=${`${name}-class`} value=${move?.StorageClass} options=${options} />
+    </div>
+  `;
+}
+
+function RuleFields({ bucket, classes, rule }) {
   const [outcome, setOutcome] = useState("");
-  async function preview(event) {
-    const form = new FormData(event.target.form);
+  async function preview({ target }) {
     setOutcome("Counting…");
     try {
-      setOutcome(await previewRule(bucket, ruleOf(form)));
+      setOutcome(await previewRule(bucket, { ...ruleOf(new FormData(target.form), rule), Status: "Enabled" }));
     } catch (error) {
       setOutcome(error.message);
     }
   }
-  const offered = CLASSES.filter((name) => !classes || classes.some((one) => one.name === name));
-  const Days = (name, label, max) => html`<label>${label}<input type="number" name=${name} min="1" max=${max} onInput=${() => setOutcome("")} /></label>`;
+  const [move, noncurrentMove] = [shownMove(rule.Transitions, "Days"), shownMove(rule.NoncurrentVersionTransitions, "NoncurrentDays")];
+  const colder = classes?.map(({ name }) => name).filter((name) => CLASSES.includes(name)) ?? CLASSES;
   return html`
-    <${FormDialog} title="New rule" action="Add the rule" onSubmit=${(form) => onAdd(ruleOf(form))} onClose=${onClose}>
-      <${FolderField} onChange=${() => setOutcome("")} />
-      ${Days("days", "Delete objects after (days)")}
-      ${Days("noncurrent", "Remove previous versions after (days)")}
-      ${Days("keep", "Previous versions to keep", 100)}
-      ${Days("uploads", "Abort unfinished uploads after (days)")}
-      <details>
+    <div onInput=${() => setOutcome("")}>
+      ${rule.ID && html`<p class="muted">Until now: ${describeRule(rule)}. What has no field here is kept.</p>`}
+      <${FolderField} initial=${scopeOf(rule).Prefix} />
+      <${Days} label="Delete objects after (days)" name="days" value=${rule.Expiration?.Days} />
+      <${Days} label="Remove previous versions after (days)" name="noncurrent" value=${rule.NoncurrentVersionExpiration?.NoncurrentDays} />
+      <${Days} label="Previous versions to keep" name="keep" max="100" value=${rule.NoncurrentVersionExpiration?.NewerNoncurrentVersions} />
+      <${Days} label="Abort unfinished uploads after (days)" name="uploads" value=${rule.AbortIncompleteMultipartUpload?.DaysAfterInitiation} />
+      <details open=${Boolean(move ?? noncurrentMove)}>
         <summary>Move to a colder storage class</summary>
-        ${offered.length ? html`
-          <label>Storage class<select name="class" onChange=${() => setOutcome("")}>${offered.map((name) => html`<option value=${name}>${name}</option>`)}</select></label>
-          ${Days("move", "Move objects after (days)")}
-          ${Days("move-noncurrent", "Move previous versions after (days)")}
-          <p class="muted">Objects smaller than 128 KiB are not moved.</p>
-        ` : html`<p class="muted">The cluster has no colder class. An administrator can add one on the Cluster page.</p>`}
+        <${MoveFields} name="move" what="objects" move=${move} days="Days" classes=${colder} />
+        <${MoveFields} name="move-noncurrent" what="previous versions" move=${noncurrentMove} days="NoncurrentDays" classes=${colder} />
+        <p class="muted">${colder.length ? "Objects smaller than 128 KiB are not moved." : "The cluster has no colder class. An administrator can add one on the Cluster page."}</p>
       </details>
-      <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
-      <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
-        <button type="button" class="secondary" onClick=${preview}>Preview</button></div>
-    <//>
+      <${Field} label="Name" name="id" value=${rule.ID} maxlength="255" placeholder="Optional" />
+    </div>
+    <div class="inline"><span role="status">${outcome || (rule.Status === "Enabled" ? "The rule takes effect within a minute." : "The rule stays disabled.")}</span>
+      <button type="button" class="secondary" onClick=${preview}>Preview</button></div>
   `;
 }
 
@@ -118,45 +139,36 @@ const Scan = ({ scan }) => html`
 `;
 
 // `classes` lists the cluster's storage classes. It is available only to users who may read the cluster status.
-export function Lifecycle({ bucket, classes }) {
+export function Lifecycle({ bucket, classes, mayChange }) {
   const path = bucketPath(bucket, "/lifecycle");
-  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }).catch((error) => {
-    if (error.code !== "NoSuchRule") throw error;
-    return NONE;
-  }), [path], 10000);
-  const [isAdding, setAdding] = useState(false);
-  const [enabling, setEnabling] = useState(null);
-  async function save(change) {
-    const { config, revision } = found.data;
-    const Rules = change(config.Rules);
-    const options = { headers: { "if-match": `${revision}` } }; // prevents overwriting a concurrent change
-    await (Rules.length ? callApi("PUT", path, { ...config, Rules }, options) : callApi("DELETE", path, undefined, options)).finally(found.reload);
-    notify("The lifecycle rules are saved.");
+  const load = (signal) => getter(path)(signal).catch(defaultIfNotFound(NONE));
+  const found = useCurrent(load, [], REFRESH_MS);
+  const list = ruleList({
+    load,
+    rulesOf: ({ config }) => config.Rules,
+    save: (Rules, { config, revision }) => callApi(Rules.length ? "PUT" : "DELETE", path, Rules.length ? { ...config, Rules } : undefined, { headers: { "if-match": `${revision}` } }),
+    notice: "The lifecycle rules are saved.",
+  });
+  const form = { blank: NEW_RULE, ruleOf, fields: (rule) => html`<${RuleFields} bucket=${bucket} classes=${classes} rule=${rule} />` };
+  function row(rule) {
+    const [verb, Status] = rule.Status === "Disabled" ? ["Enable", "Enabled"] : ["Disable", "Disabled"];
+    const toggle = () => list.confirm(rule, (current) => ({ ...current, Status }), {
+      title: `${verb} the rule`, action: verb, danger: Status === "Enabled", text: `${describeRule(rule)}. This takes effect within a minute.`,
+    });
+    return html`
+      <${ItemRow} key=${rule.ID} name=${`the rule ${rule.ID}`} mayChange=${mayChange} actions=${html`<button class="link" onClick=${toggle}>${verb}</button>`}
+        onChange=${() => list.edit(rule, { ...form, title: "Change the rule" })} onRemove=${() => list.remove(rule, `${describeRule(rule)}. This will no longer happen.`)}>
+        <strong>${describeFilter(rule)}</strong>: ${describeActions(rule)} <small class="muted">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}
+      <//>
+    `;
   }
-  const setStatus = (ID, Status) => save((rules) => rules.map((rule) => (rule.ID === ID ? { ...rule, Status } : rule)));
   return html`
-    <section class="card">
-      <h2>Lifecycle</h2>
-      <${WhenLoaded} loaded=${found}>${({ config, scan }) => html`
-        ${config.Rules.map((rule) => html`
-          <div class="inline" key=${rule.ID}>
-            <span><strong>${describeFilter(rule)}</strong>: ${describeActions(rule)} <small class="muted">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
-            <span>
-              ${rule.Status === "Disabled"
-                ? html`<button class="secondary" onClick=${() => setEnabling(rule)}>Enable</button>`
-                : html`<button class="secondary" onClick=${() => setStatus(rule.ID, "Disabled").catch(notifyError)}>Disable</button>`}
-              <button class="quiet" aria-label=${`Remove the rule ${rule.ID}`}
-                onClick=${() => save((rules) => rules.filter(({ ID }) => ID !== rule.ID)).catch(notifyError)}><${Icon} name="trash" /></button>
-            </span>
-          </div>
-        `)}
-        ${scan && html`<${Scan} scan=${scan} />`}
-        <div class="inline"><span>${config.Rules.length === 0 && "No rules. A rule deletes objects, previous versions or unfinished uploads when they are old, or moves them to a colder storage class."}</span>
-          <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a rule</button></div>
-      `}<//>
-      ${isAdding && html`<${NewRule} bucket=${bucket} classes=${classes} onAdd=${(rule) => save((rules) => [...rules, rule])} onClose=${() => setAdding(false)} />`}
-      ${enabling && html`<${Confirm} title="Enable the rule" action="Enable" onSubmit=${() => setStatus(enabling.ID, "Enabled")} onClose=${() => setEnabling(null)}>
-        ${describeFilter(enabling)}: ${describeActions(enabling)}. This takes effect within a minute.<//>`}
-    </section>
+    <${WhenLoaded} loaded=${found}>${({ config, scan }) => html`
+      ${config.Rules.map(row)}
+      ${scan && html`<${Scan} scan=${scan} />`}
+      <${AddRow} label="Add a rule" onAdd=${mayChange && (() => list.edit(null, { ...form, title: "New rule", action: "Add the rule" }))}>
+        ${config.Rules.length === 0 && "No rules. A rule deletes objects, previous versions or unfinished uploads when they are old, or moves them to a colder storage class."}
+      <//>
+    `}<//>
   `;
 }

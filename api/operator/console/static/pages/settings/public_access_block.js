@@ -1,10 +1,9 @@
 // The settings that prevent accidental public access: S3 Block Public Access, and whether ACLs are enabled.
 
-import { html, useState } from "../../vendor/preact.js";
-import { callApi, defaultIfNotFound, s3Path } from "../../parts/api.js";
-import { FormDialog } from "../../parts/dialog.js";
-import { Section, WhenLoaded, useLoaded } from "../../parts/fields.js";
-import { notify } from "../../parts/notices.js";
+import { html } from "../../vendor/preact.js";
+import { callApi, defaultIfNotFound, getter, s3Path } from "../../parts/api.js";
+import { Radios, Switch } from "../../parts/inputs.js";
+import { SettingRow } from "../../parts/rows.js";
 
 const BLOCKS = [
   ["BlockPublicPolicy", "Refuse new public policies"],
@@ -26,39 +25,24 @@ function describeSettings({ block, ownership }) {
   return `${policy} ${hasAcls ? acls : "ACLs are off."}`;
 }
 
-export function PublicAccessBlock({ bucket, onChange }) {
+export function PublicAccessBlock({ bucket, mayChange }) {
   const [blockPath, ownerPath] = ["publicAccessBlock", "ownershipControls"].map((part) => s3Path(bucket, "", part));
-  const [isEditing, setEditing] = useState(false);
-  const found = useLoaded(async (signal) => {
-    const [flags, owner] = await Promise.all([blockPath, ownerPath].map((path) => callApi("GET", path, undefined, { signal }).catch(defaultIfNotFound({}))));
+  async function load(signal) {
+    const [flags, owner] = await Promise.all([blockPath, ownerPath].map((path) => getter(path)(signal).catch(defaultIfNotFound({}))));
     return { block: Object.fromEntries(BLOCKS.map(([name]) => [name, flags[name] === "true"])), ownership: owner.Rule?.ObjectOwnership ?? "ObjectWriter" };
-  }, [bucket]);
-  async function save(form) {
-    try {
-      await callApi("PUT", blockPath, Object.fromEntries(BLOCKS.map(([name]) => [name, form.has(name)])));
-      if (form.get("ownership") !== found.data.ownership) await callApi("PUT", ownerPath, { Rule: { ObjectOwnership: form.get("ownership") } });
-      notify("The public access settings are saved.");
-    } finally {
-      found.reload();
-      onChange();
-    }
   }
-  return html`
-    <${Section} title="Block public access">
-      <${WhenLoaded} loaded=${found}>${(current) => html`
-        <div class="inline"><span>${describeSettings(current)}</span><button class="secondary" onClick=${() => setEditing(true)}>Change the public access settings</button></div>
-        ${isEditing && html`
-          <${FormDialog} title="Block public access" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
-            ${BLOCKS.map(([name, text]) => html`<label><input type="checkbox" role="switch" name=${name} defaultChecked=${current.block[name]} /> ${text}</label>`)}
-            <fieldset class="options">
-              <legend>Access control lists (ACLs)</legend>
-              ${OWNERSHIPS.map(([value, name, text]) => html`
-                <label><input type="radio" name="ownership" value=${value} defaultChecked=${value === current.ownership} /><span><strong>${name}</strong><small>${text}</small></span></label>
-              `)}
-            </fieldset>
-          <//>
-        `}
-      `}<//>
-    <//>
-  `;
+  const form = {
+    title: "Block public access",
+    fields: ({ block, ownership }) => html`
+      ${BLOCKS.map(([name, text]) => html`<${Switch} name=${name} checked=${block[name]}>${text}<//>`)}
+      <${Radios} legend="Access control lists (ACLs)" name="ownership" value=${ownership} options=${OWNERSHIPS} />
+    `,
+    async onSubmit(draft, { ownership }) { // the ownership goes first, because the server may refuse it
+      if (draft.get("ownership") !== ownership) await callApi("PUT", ownerPath, { Rule: { ObjectOwnership: draft.get("ownership") } });
+      await callApi("PUT", blockPath, Object.fromEntries(BLOCKS.map(([name]) => [name, draft.has(name)])));
+    },
+    fieldOf: { InvalidBucketAclWithObjectOwnership: "ownership" },
+    notice: "The public access settings are saved.",
+  };
+  return html`<${SettingRow} load=${load} label="Change the public access settings" form=${mayChange && form}>${describeSettings}<//>`;
 }

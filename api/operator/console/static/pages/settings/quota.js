@@ -1,11 +1,10 @@
 // The quotas of a bucket and of a user: usage against each limit, and the form that changes the limits.
 
-import { html, useState } from "../../vendor/preact.js";
-import { callApi } from "../../parts/api.js";
-import { FormDialog } from "../../parts/dialog.js";
-import { WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { html } from "../../vendor/preact.js";
+import { callApi, getter } from "../../parts/api.js";
 import { formatSize, plural } from "../../parts/format.js";
-import { notify } from "../../parts/notices.js";
+import { LimitField, readLimit } from "../../parts/limit_field.js";
+import { SettingRow } from "../../parts/rows.js";
 
 const GIB = 2 ** 30;
 
@@ -22,29 +21,25 @@ function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objec
 
 // Shows the quotas that the API returns at `path`. The form edits the quota whose kind is `kind`.
 export function Quota({ path, kind, mayChange }) {
-  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [path]);
-  const [isEditing, setEditing] = useState(false);
-  const own = found.data?.quotas.find((quota) => quota.kind === kind);
-  async function save(form) {
-    const limit = (name, unit) => (form.get(name) ? Math.round(Number(form.get(name)) * unit) : null);
-    await callApi("PUT", path, { bytes_max: limit("gib", GIB), objects_max: limit("objects", 1) });
-    found.reload();
-    notify("The quota is saved.");
+  function limitsOf({ quotas }) {
+    const own = quotas.find((quota) => quota.kind === kind);
+    return { bytes: own?.bytes_max, objects: own?.objects_max };
   }
-  return html`
-    <${WhenLoaded} loaded=${found}>${({ quotas }) => html`
-      <div class="inline">
-        <span>${quotas.length ? quotas.map((quota) => html`<${Usage} quota=${quota} />`) : "No limit."}</span>
-        ${mayChange && html`<button class="secondary" onClick=${() => setEditing(true)}>Set the quota</button>`}
+  const form = {
+    title: "Quota",
+    edited: limitsOf,
+    fields: (found) => html`
+      <div class="pair">
+        <${LimitField} label="Maximum size (GiB)" name="gib" unit=${GIB} value=${limitsOf(found).bytes} />
+        <${LimitField} label="Maximum number of objects" name="objects" value=${limitsOf(found).objects} />
       </div>
-      ${isEditing && html`
-        <${FormDialog} title="Quota" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
-          <div class="pair">
-            <label>Maximum size (GiB)<input type="number" name="gib" min="0" step="any" placeholder="No limit" defaultValue=${own?.bytes_max ? own.bytes_max / GIB : ""} /></label>
-            <label>Maximum number of objects<input type="number" name="objects" min="1" placeholder="No limit" defaultValue=${own?.objects_max ?? ""} /></label>
-          </div>
-        <//>
-      `}
-    `}<//>
+    `,
+    onSubmit: (draft) => callApi("PUT", path, { bytes_max: readLimit(draft, "gib", GIB), objects_max: readLimit(draft, "objects") }),
+    notice: "The quota is saved.",
+  };
+  return html`
+    <${SettingRow} load=${getter(path)} label="Set the quota" form=${mayChange && form}>
+      ${({ quotas }) => (quotas.length ? quotas.map((quota) => html`<${Usage} quota=${quota} />`) : "No limit.")}
+    <//>
   `;
 }

@@ -1,14 +1,17 @@
 // The replication of a bucket to other stores: the lag of each target, its rules and its verification.
 
-import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, callApi } from "../../parts/api.js";
-import { Confirm, FormDialog } from "../../parts/dialog.js";
-import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
-import { FolderField, describePrefix } from "../../parts/folder_field.js";
+import { html } from "../../vendor/preact.js";
+import { bucketPath, callApi, defaultIfNotFound, getter, queryString } from "../../parts/api.js";
+import { openConfirm, openForm } from "../../parts/dialog.js";
+import { Badge, WhenLoaded, useCurrent, useLoaded } from "../../parts/fields.js";
+import { FolderField, describePrefix, scopeOf, withPrefix } from "../../parts/folder_field.js";
 import { duration, formatCount, formatSize, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { notify } from "../../parts/notices.js";
+import { Field, Switch } from "../../parts/inputs.js";
+import { AddRow, ItemRow } from "../../parts/rows.js";
+import { ruleList } from "./rule_list.js";
 
+const REFRESH_MS = 5000;
 const NONE = { config: { Rules: [] }, tag: "", links: [] };
 const ARN = "arn:aws:s3:::";
 const KINDS = {
@@ -18,13 +21,17 @@ const KINDS = {
 
 const targetOf = (rule) => rule.Destination.Bucket.slice(ARN.length);
 const statusField = (isOn) => ({ Status: isOn ? "Enabled" : "Disabled" });
+const isEnabled = (part) => part?.Status === "Enabled";
+const sendsDeletions = (rule) => !rule.Filter || isEnabled(rule.DeleteMarkerReplication);
+
+const NEW_RULE = { Filter: { Prefix: "" }, Status: "Enabled", Destination: { Bucket: ARN }, ExistingObjectReplication: statusField(true), DeleteMarkerReplication: statusField(true) };
 
 function describeScope(rule) {
-  const { Prefix, Tag, Tags = Tag ? [Tag] : [] } = rule.Filter?.And ?? rule.Filter ?? rule;
+  const { Prefix, Tags = [] } = scopeOf(rule);
   return [
     Prefix ? `Objects ${describePrefix(Prefix)}` : "All objects",
     ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
-    (!rule.Filter || rule.DeleteMarkerReplication?.Status === "Enabled") && "and their deletions",
+    sendsDeletions(rule) && "and their deletions",
   ].filter(Boolean).join(" ");
 }
 
@@ -34,20 +41,28 @@ function describeLag(link) {
   return [link.disabled && "all rules are disabled", link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || (isInDoubt ? "nothing pending" : "up to date");
 }
 
-// Returns `rules` plus a new rule from the form. Rules in S3's legacy (V1) schema are converted, because the two
-// schemas cannot be mixed.
-function withRule(rules, form) {
-  const before = rules.map(({ Prefix, ...rule }, index) => (
-    rule.Filter ? rule : { ...rule, Priority: index, Filter: { Prefix }, DeleteMarkerReplication: statusField(true) }
-  ));
-  return [...before, {
-    Priority: Math.max(0, ...before.map(({ Priority = 0 }) => Priority)) + 1,
-    Filter: { Prefix: form.get("prefix") },
-    Status: "Enabled",
-    Destination: { Bucket: ARN + form.get("target").trim() },
-    ExistingObjectReplication: statusField(form.has("existing")),
-    DeleteMarkerReplication: statusField(form.has("markers")),
-  }];
+// Converts a rule in S3's legacy (V1) schema, because the two schemas cannot be mixed.
+const toCurrentSchema = ({ Prefix, ...rule }, index) => (rule.Filter ? rule : { ...rule, Priority: index, Filter: { Prefix }, DeleteMarkerReplication: statusField(true) });
+
+const ruleFields = (rule) => html`
+  <${Field} label="Target" name="target" required value=${targetOf(rule)} hint=${html`An administrator adds targets on the Targets page, or with <code>trilith target add</code>.`} />
+  <${FolderField} initial=${scopeOf(rule).Prefix} />
+  <${Switch} name="existing" checked=${isEnabled(rule.ExistingObjectReplication)}>Replicate existing objects<//>
+  <${Switch} name="markers" checked=${sendsDeletions(rule)}>Replicate deletions<//>
+  <${Switch} name="enabled" checked=${isEnabled(rule)}>The rule is enabled<//>
+`;
+
+// Returns the rule `before` with the content of the form. A new rule gets the highest priority among `rules`.
+function ruleOf(draft, before, rules) {
+  const switched = (name, part) => (draft.has(name) === isEnabled(part) ? part : statusField(draft.has(name)));
+  return {
+    ...(before === NEW_RULE && { Priority: Math.max(0, ...rules.map(({ Priority = 0 }) => Priority)) + 1 }),
+    ...withPrefix(before, draft.get("prefix")),
+    ...statusField(draft.has("enabled")),
+    Destination: { ...before.Destination, Bucket: ARN + draft.get("target").trim() },
+    ExistingObjectReplication: switched("existing", before.ExistingObjectReplication),
+    DeleteMarkerReplication: switched("markers", before.DeleteMarkerReplication),
+  };
 }
 
 function Failures({ path, link }) {
@@ -58,8 +73,20 @@ function Failures({ path, link }) {
   `;
 }
 
-function Verification({ path, link, onVerify, onCancel }) {
-  const state = link.verification;
+function Verification({ path, link, mayChange }) {
+  const { verification: state, target: name } = link;
+  const verify = () => openForm({
+    title: `Verify the replicas at ${name}`,
+    action: "Verify",
+    fields: html`
+      <${Switch} name="read">Download each replica, and compare its content<//>
+      <${Switch} name="repair">Resend missing or different versions<//>
+    `,
+    onSubmit: (draft) => callApi("POST", path, { target: name, read: draft.has("read"), repair: draft.has("repair") }),
+  });
+  const stop = () => openConfirm({
+    title: "Stop verifying", action: "Stop", text: "The results so far will be discarded.", onSubmit: () => callApi("DELETE", path + queryString({ target: name })),
+  });
   const counts = Object.entries(state?.found ?? {}).map(([kind, number]) => `${formatCount(number)} ${KINDS[kind]}`);
   const found = useLoaded(async (signal) => counts.length > 0 && callApi("GET", path, undefined, { signal }), [path, state?.time, counts.join()]);
   const figures = state && [`${plural(state.checked, "version")} compared`, state.repaired > 0 && `${formatCount(state.repaired)} sent again`, ...counts].filter(Boolean).join(", ");
@@ -67,9 +94,7 @@ function Verification({ path, link, onVerify, onCancel }) {
   return html`
     <div class="inline">
       <span class=${state?.differences ? "problem" : "muted"}>${state ? `${when}: ${figures}.` : "The replicas have not been verified."}</span>
-      ${state?.running
-        ? html`<button class="secondary" onClick=${onCancel}>Stop verifying</button>`
-        : html`<button class="secondary" onClick=${onVerify}>Verify replicas</button>`}
+      ${mayChange && html`<button class="secondary" onClick=${state?.running ? stop : verify}>${state?.running ? "Stop verifying" : "Verify replicas"}</button>`}
     </div>
     ${found.data?.differences?.filter(({ target, kind }) => target === link.target && kind !== "waiting").map(({ key, version_id, kind, detail }) => html`
       <p class="muted" key=${key + version_id}>${[key, KINDS[kind], detail].filter(Boolean).join(": ")}</p>
@@ -77,65 +102,38 @@ function Verification({ path, link, onVerify, onCancel }) {
   `;
 }
 
-export function Replication({ bucket }) {
+export function Replication({ bucket, mayChange }) {
   const path = bucketPath(bucket, "/replication");
-  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }).catch((error) => {
-    if (error.code !== "NoSuchRule") throw error;
-    return NONE;
-  }), [path], 5000);
-  const [isAdding, setAdding] = useState(false);
-  const [removing, setRemoving] = useState(null);
-  const [verifying, setVerifying] = useState(null);
-  const [stopping, setStopping] = useState(null);
-  const verification = `${path}/verification`;
-  const verify = (form) => callApi("POST", verification, { target: verifying, read: form.has("read"), repair: form.has("repair") }).finally(found.reload);
-  const stop = () => callApi("DELETE", `${verification}?target=${encodeURIComponent(stopping)}`).finally(found.reload);
-  async function save(change) {
-    const { config, tag } = found.data;
-    const Rules = change(config.Rules);
-    const options = { headers: { "if-match": `"${tag}"` } }; // prevents overwriting a concurrent change
-    await (Rules.length ? callApi("PUT", path, { ...config, Rules }, options) : callApi("DELETE", path, undefined, options)).finally(found.reload);
-    notify("The replication rules are saved.");
-  }
+  const load = (signal) => getter(path)(signal).catch(defaultIfNotFound(NONE));
+  const found = useCurrent(load, [], REFRESH_MS);
+  const list = ruleList({
+    load,
+    rulesOf: ({ config }) => config.Rules.map(toCurrentSchema),
+    save: (Rules, { config, tag }) => callApi(Rules.length ? "PUT" : "DELETE", path, Rules.length ? { ...config, Rules } : undefined, { headers: { "if-match": `"${tag}"` } }),
+    notice: "The replication rules are saved.",
+  });
+  const form = { blank: NEW_RULE, ruleOf, fields: ruleFields, fieldOf: { NoSuchTarget: "target" } };
+  const row = (rule) => html`
+    <${ItemRow} key=${rule.ID} name=${`the replication rule ${rule.ID}`} mayChange=${mayChange} onChange=${() => list.edit(rule, { ...form, title: "Change the rule" })}
+      onRemove=${() => list.remove(rule, `${describeScope(rule)} will no longer be replicated to ${targetOf(rule)}. Existing replicas are kept.`)}>
+      ${describeScope(rule)} <small class="muted">${rule.ID}</small> ${!isEnabled(rule) && html`<${Badge}>Disabled<//>`}
+    <//>
+  `;
   return html`
-    <section class="card">
-      <h2>Replication</h2>
-      <${WhenLoaded} loaded=${found}>${({ config, links }) => html`
-        ${links.map((link) => html`
-          <div key=${link.target}>
-            <p><strong>To ${link.target}</strong>: ${describeLag(link)} <small class="muted">${formatCount(link.sent)} sent</small></p>
-            ${link.error && html`<p class="problem"><${Icon} name="alert" /> The target cannot be used: ${link.error}</p>`}
-            ${link.failed > 0 && html`<${Failures} path=${path} link=${link} />`}
-            ${link.left_out > 0 && html`<p class="problem"><${Icon} name="alert" /> Skipped: ${plural(link.left_out, "version")}. Versions encrypted with SSE-C are never replicated. Versions encrypted with SSE-KMS are replicated only by rules that an administrator created. If the key got a later write at the target first, a verification with repair sends the version.</p>`}
-            <${Verification} path=${verification} link=${link} onVerify=${() => setVerifying(link.target)} onCancel=${() => setStopping(link.target)} />
-            ${config.Rules.filter((rule) => targetOf(rule) === link.target).map((rule) => html`
-              <div class="inline" key=${rule.ID}>
-                <span>${describeScope(rule)} <small class="muted">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
-                <button class="quiet" aria-label=${`Remove the replication rule ${rule.ID}`} onClick=${() => setRemoving(rule)}><${Icon} name="trash" /></button>
-              </div>
-            `)}
-          </div>
-        `)}
-        <div class="inline"><span>${links.length === 0 && "Not replicated. With versioning on, you can replicate this bucket to another object store."}</span>
-          <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Replicate to a target</button></div>
-      `}<//>
-      ${isAdding && html`
-        <${FormDialog} title="Replicate to a target" action="Replicate" onSubmit=${(form) => save((rules) => withRule(rules, form))} onClose=${() => setAdding(false)}>
-          <label>Target<input name="target" required spellcheck="false" autocapitalize="off" /><small>An administrator adds targets on the Targets page, or with <code>trilith target add</code>.</small></label>
-          <${FolderField} />
-          <label><input type="checkbox" name="existing" checked /> Replicate existing objects</label>
-          <label><input type="checkbox" name="markers" checked /> Replicate deletions</label>
-        <//>
-      `}
-      ${verifying && html`
-        <${FormDialog} title=${`Verify the replicas at ${verifying}`} action="Verify" onSubmit=${verify} onClose=${() => setVerifying(null)}>
-          <label><input type="checkbox" name="read" /> Download each replica, and compare its content</label>
-          <label><input type="checkbox" name="repair" /> Resend missing or different versions</label>
-        <//>
-      `}
-      ${stopping && html`<${Confirm} title="Stop verifying" action="Stop" onSubmit=${stop} onClose=${() => setStopping(null)}>The results so far will be discarded.<//>`}
-      ${removing && html`<${Confirm} title="Remove the rule" action="Remove" onSubmit=${() => save((rules) => rules.filter(({ ID }) => ID !== removing.ID))} onClose=${() => setRemoving(null)}>
-        ${describeScope(removing)} will no longer be replicated to ${targetOf(removing)}. Existing replicas are kept.<//>`}
-    </section>
+    <${WhenLoaded} loaded=${found}>${({ config, links }) => html`
+      ${links.map((link) => html`
+        <div key=${link.target}>
+          <p><strong>To ${link.target}</strong>: ${describeLag(link)} <small class="muted">${formatCount(link.sent)} sent</small></p>
+          ${link.error && html`<p class="problem"><${Icon} name="alert" /> The target cannot be used: ${link.error}</p>`}
+          ${link.failed > 0 && html`<${Failures} path=${path} link=${link} />`}
+          ${link.left_out > 0 && html`<p class="problem"><${Icon} name="alert" /> Skipped: ${plural(link.left_out, "version")}. Versions encrypted with SSE-C are never replicated. Versions encrypted with SSE-KMS are replicated only by rules that an administrator created. If the key got a later write at the target first, a verification with repair sends the version.</p>`}
+          <${Verification} path=${`${path}/verification`} link=${link} mayChange=${mayChange} />
+          ${config.Rules.filter((rule) => targetOf(rule) === link.target).map(row)}
+        </div>
+      `)}
+      <${AddRow} label="Replicate to a target" onAdd=${mayChange && (() => list.edit(null, { ...form, title: "Replicate to a target", action: "Replicate" }))}>
+        ${links.length === 0 && "Not replicated. With versioning on, you can replicate this bucket to another object store."}
+      <//>
+    `}<//>
   `;
 }
