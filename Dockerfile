@@ -20,8 +20,7 @@ RUN /opt/trilith/bin/pip install --no-cache-dir --no-binary bonsai --constraint 
 FROM libraries AS build
 COPY . /source
 RUN cd /source && /opt/build/bin/hatchling build --target wheel \
- && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl \
- && install cluster/image/* /installed/opt/trilith/bin
+ && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl
 
 FROM ${BASE} AS system
 # Health checks use curl. Installing curl also installs libldap, which the `ldap` extra needs and whose package name
@@ -34,7 +33,6 @@ compileall.compile_dir(sysconfig.get_path('stdlib'), rx=re.compile('/(site-packa
 # runs the last command of `sh -c` with exec, so that the server receives the stop signal.
 RUN ln -s /opt/trilith/bin/trilith /usr/bin/minio \
  && ln -s /opt/trilith/bin/trilith /usr/bin/docker-entrypoint.sh \
- && ln -sf /opt/trilith/bin/mc /usr/bin/mc \
  && ln -sf bash /usr/bin/sh
 COPY --from=libraries /opt/trilith /opt/trilith
 # A new volume inherits the mode of this folder, so that any user id can write to it.
@@ -47,6 +45,15 @@ ENTRYPOINT ["trilith"]
 
 # The image of `--target minio` runs as root, like MinIO's image, so that it can write to an existing service's volumes.
 FROM system AS minio
+# MinIO's client is a separate program under the AGPL. Debian's package includes its licence. The pin leaves out only
+# Debian's revision, so that a rebuild gets Debian's security fixes.
+ARG MC_VERSION=0.0~20250403
+RUN apt-get update && apt-get install --yes --no-install-recommends "minio-client=$MC_VERSION-*" \
+ && rm -rf /var/lib/apt/lists/* \
+ && dpkg-query --show --showformat='The source of this program is the Debian source package ${source:Package} ${source:Version}:\n\
+https://snapshot.debian.org/package/${source:Package}/${source:Version}/\nUpstream: ${Homepage}\n' minio-client \
+    > /usr/share/doc/minio-client/SOURCE
+COPY cluster/image/ /usr/bin/
 CMD ["server"]
 COPY --from=build /installed /
 

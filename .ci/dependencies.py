@@ -1,6 +1,7 @@
 """Prints the packages of the image in which this script runs, as a tab-separated table.
 
-The Debian package has the same Python and the same libraries from PyPI, and the wheel was tested with them.
+A release runs it in the image `minio`, which has the packages of all images. The Debian package has the same Python
+and the same libraries from PyPI, and the wheel was tested with them.
 """
 
 import platform

@@ -244,6 +244,6 @@ SHORT_COMMANDS = {"mb": LazyCommand(_BUCKET["add"]), "rb": LazyCommand(_BUCKET["
 
 INTERNAL_COMMANDS: dict[str, CommandEntry] = {
     "chart-job": LazyCommand(".hosts.chart_job:chart_job"),
-    "mc": LazyCommand(".minio_server.mc:mc"),
+    "mc-alias": LazyCommand(".minio_server.local_alias:mc_alias"),
 }
 """Commands that only Trilith's own deployment files run. The help does not list them."""

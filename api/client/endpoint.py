@@ -253,8 +253,6 @@ def find_remote_connection_settings(
     directory: str | None, endpoint: str | None, *, operator: bool = False
 ) -> ConnectionSettings | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
-    if (context := click.get_current_context(silent=True)) and isinstance(context.obj, ConnectionSettings):
-        return context.obj  # the endpoint and keys of an `mc` alias, set by the `mc` emulation
     options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.profile_name_from_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")

@@ -25,7 +25,7 @@ _FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
 
 _INSTALLED = "python3,python3-venv,ca-certificates,netbase"
 BUILD_PACKAGES = "gcc libc6-dev libldap-dev libsasl2-dev libpython3-dev dpkg-dev patchelf"
-_AVAILABLE = f"{BUILD_PACKAGES} curl systemd systemd-sysv dbus sudo"
+_AVAILABLE = f"{BUILD_PACKAGES} curl minio-client systemd systemd-sysv dbus sudo"
 _BUILD_TOOLS = ("setuptools", "wheel", "poetry-core")
 
 _BOOTSTRAP = f"""
@@ -70,7 +70,12 @@ def sources(checkout: Path = ROOT, python: str = "") -> dict[str, Path]:
 
 def python_of_image(checkout: Path = ROOT) -> str:
     """The version of Python in the base image of a checkout's Dockerfile."""
-    return re.findall(r"ARG BASE=.*python:(3\.\d+)", (checkout / "Dockerfile").read_text())[0]
+    return re.findall(r"ARG BASE=.*python:(3\.\d+)", build_file(checkout).read_text())[0]
+
+
+def build_file(checkout: Path) -> Path:
+    """The Dockerfile of a checkout. Releases up to 0.2.0 call it Containerfile, which Docker does not look for."""
+    return file if (file := checkout / "Dockerfile").exists() else checkout / "Containerfile"
 
 
 def python_for_tree(version: str) -> Path:

@@ -15,7 +15,7 @@ from pathlib import Path
 import botocore.session
 from botocore.config import Config
 
-from tests.deploy.debian import ROOT
+from tests.deploy.debian import ROOT, build_file
 from tests.polling import block_until
 
 WAIT_S = 600
@@ -95,7 +95,7 @@ class Engine:
     def image(self, target: str = "", checkout: Path = ROOT) -> str:
         """Build a target of a checkout's Dockerfile, and return the name of the image."""
         name = f"localhost/trilith-test:{target or 'default'}-{_digest_of_context(checkout)}"
-        self.build(name, checkout, [f"--tag={name}", f"--target={target}"])
+        self.build(name, checkout, [f"--tag={name}", f"--target={target}", f"--file={build_file(checkout)}"])
         return name
 
     def volume(self) -> str:
@@ -224,7 +224,7 @@ def _digest_of_context(checkout: Path) -> str:
     """Changes with each file that a build reads."""
     allowed = [rule[1:] for rule in (ROOT / ".dockerignore").read_text().split() if rule.startswith("!")]
     digest = hashlib.sha256()
-    for top in (checkout / name for name in ("Dockerfile", *allowed)):
+    for top in (checkout / name for name in (build_file(checkout).name, *allowed)):
         for file in sorted([top, *top.rglob("*")]):
             if file.is_file() and not {"__pycache__", "helm"} & set(file.relative_to(checkout).parts):
                 digest.update(bytes(file.relative_to(checkout)) + file.read_bytes())

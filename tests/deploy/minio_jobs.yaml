@@ -13,11 +13,11 @@ services:
     <<: *job
     entrypoint: >
       /bin/sh -ec "
-      /usr/bin/mc config host add s3 http://store:9000 shop long-secret S3v4;
-      /usr/bin/mc mb s3/older-names;
-      /usr/bin/mc policy set download s3/older-names;
-      /usr/bin/mc admin user add s3 app app-secret;
-      /usr/bin/mc admin policy set s3 readwrite user=app;
+      /usr/bin/mc config host add own http://store:9000 shop long-secret S3v4;
+      /usr/bin/mc mb own/older-names;
+      /usr/bin/mc policy set download own/older-names;
+      /usr/bin/mc admin user add own app app-secret;
+      /usr/bin/mc admin policy set own readwrite user=app;
       until (/usr/bin/mc config host add app http://store:9000 app app-secret) do sleep 1; done;
       echo seed | /usr/bin/mc pipe app/older-names/seed
       "
@@ -29,11 +29,11 @@ services:
     command:
       - |
         wait-for-port --host=store --state=inuse --timeout=600 9000
-        mc --insecure --config-dir /etc/minio/mc/ alias set s3 http://store:9000 shop long-secret
-        mc mb --ignore-existing s3/as-in-a-chart
-        mc policy download s3/as-in-a-chart
-        echo seed | mc pipe s3/as-in-a-chart/seed
+        mc --insecure --config-dir /etc/minio/mc/ alias set own http://store:9000 shop long-secret
+        mc mb --ignore-existing own/as-in-a-chart
+        mc policy download own/as-in-a-chart
+        echo seed | mc pipe own/as-in-a-chart/seed
   only-arguments:
     <<: *job
-    environment: {MC_HOST_s3: "http://shop:long-secret@store:9000"}
-    command: mb --ignore-existing s3/only-arguments
+    environment: {MC_HOST_own: "http://shop:long-secret@store:9000"}
+    command: mb --ignore-existing own/only-arguments

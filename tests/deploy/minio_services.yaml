@@ -48,6 +48,14 @@ services:
     volumes: [store:/data]
     healthcheck: {test: [CMD, mc, ready, local]}
     labels: {key: shop from-a-secret, init: mc mb -p store/files}
+  for-the-default-image:
+    <<: *minio
+    entrypoint: sh
+    command: -c 'mkdir -p /data/files && minio server /data'
+    secrets: [access_key, secret_key]
+    volumes: [store:/data]
+    healthcheck: {test: [CMD, curl, -f, "http://localhost:9000/minio/health/cluster"]}
+    labels: {key: shop from-a-secret}
 
 secrets:
   password: {file: ./password}

@@ -47,8 +47,10 @@ def test_any_user_id_runs_with_nothing_writable_but_the_volume(engine, folder, t
     options += [f"--env=TRILITH_DIR={command[1].replace('{1...4}', '1')}"] if command else []
     for is_first in (True, False):
         container = engine.start(*options, "--env=MINIO_DEFAULT_BUCKETS=default", image, *command)
-        container.retry("timeout", "5", "mc", "ready", "local")
-        container.run("sh", "-c", "mc alias set own http://localhost:9000 && mc ready own")
+        container.retry("curl", "--fail", "--silent", "http://localhost:9000/minio/health/cluster")
+        if target:
+            container.run("sh", "-c", "mc ready local && mc stat local/default")
+            container.run("sh", "-c", "mc alias set own http://localhost:9000 '' '' && mc ready own")
         if is_first:
             container.retry(*PUT, given=DATA)
             container.run("trilith", "sync", "/etc/skel", "s3://default/files")

@@ -1,6 +1,11 @@
-"""The containers of MinIO's chart and of Bitnami's take over a volume, with their commands, variables and users."""
+"""The containers of MinIO's chart and of Bitnami's take over a volume, with their commands, variables and users.
 
+The scripts in `chart_jobs` issue the same `mc` commands as the jobs of those charts, and read the same output.
+"""
+
+import json
 import os
+from pathlib import Path
 
 import pytest
 
@@ -30,10 +35,11 @@ CHARTS = {
     "minio": (1000, "/export", VARIABLES, ["--entrypoint=/bin/sh"], ["-ce", _SERVER]),
     "bitnami": (1001, "/bitnami/minio/data", _OF_BITNAMI, ["--read-only", "--tmpfs=/tmp"], []),
 }
+_JOB_OPTIONS = {"minio": [], "bitnami": ["--read-only", "--tmpfs=/tmp", "--tmpfs=/.mc:mode=777"]}
 
 
 @pytest.mark.parametrize("chart", CHARTS)
-def test_the_container_serves_minios_volume_and_its_job_waits_for_that(engine, folder, minio_image, chart):
+def test_the_container_serves_minios_volume_and_its_job_runs_twice(engine, folder, minio_image, chart):
     user, mount, variables, options, command = CHARTS[chart]
     volume, secrets = folder / "data", folder / "secrets"
     with Service([program("minio")], [volume], VARIABLES) as old:
@@ -47,10 +53,24 @@ def test_the_container_serves_minios_volume_and_its_job_waits_for_that(engine, f
     for path in (volume, *volume.rglob("*")):
         os.chown(path, user, user)
 
-    options = [*options, *(f"--env={name}={value}" for name, value in variables.items()), f"--user={user}:{user}"]
-    mounts = f"--volume={volume}:{mount}", f"--volume={secrets}:{_SECRETS}:ro"
-    container = engine.start(*options, *mounts, "--cap-drop=ALL", "--publish=127.0.0.1::9000", minio_image, *command)
-    job = f"mc alias set own http://localhost:9000 {' '.join(ROOT)}; mc admin service restart own --wait --json; "
-    assert container.run("sh", "-ec", job + "mc cat own/files/key").endswith("from MinIO")
-    block_until(Store(container.url()).serves, logs=container.logs, timeout_s=WAIT_S)
+    keys = f"--volume={secrets}:{_SECRETS}:ro"
+    both = [f"--user={user}:{user}", "--cap-drop=ALL", "--env=HOME=/", f"--network={engine.network()}", keys]
+    job = [*both, *_JOB_OPTIONS[chart], f"--volume={Path(__file__).with_name('chart_jobs')}:/jobs:ro"]
+    job += ["--entrypoint=/bin/sh", minio_image, "-e", f"/jobs/{chart}.sh", _SECRETS]
+    first = engine.start(*job)  # before the takeover begins
+    options = [*options, *both, *(f"--env={name}={value}" for name, value in variables.items())]
+    options += [f"--volume={volume}:{mount}", "--network-alias=store", "--publish=127.0.0.1::9000"]
+    container = engine.start(*options, minio_image, *command)
+    assert engine("wait", first.name) == "0\n", first.logs()
+    engine.run(*job)
+
+    block_until((store := Store(container.url())).serves, logs=container.logs, timeout_s=WAIT_S)
+    worker = Store(store.url, ("worker", "worker-secret"))
+    assert worker.must("GET", "/files/key").body == b"from MinIO"
+    assert worker.send("PUT", "/files/key").status == 403
+    assert b"Enabled" in store.must("GET", "/versioned", {"versioning": ""}).body
+    assert b"Enabled" in store.must("GET", "/locked", {"object-lock": ""}).body
+    assert (
+        json.loads(container.run("mc", "--json", "admin", "user", "info", "local", "worker"))["policyName"] == "files"
+    )
     assert container.stop() == 0

@@ -8,14 +8,12 @@ from tests.deploy.engine import call
 from tests.migration.stores import Store
 
 DATA = "stored in chunks\n" * 1000
-ON_THE_OTHER_IMAGE = (("minio", "init-container"), ("minio", "only-secrets"), ("", "folder-as-bucket"))
 
 
 @pytest.mark.parametrize(
     ("target", "name"),
-    [("minio", name) for name in ("folder-as-bucket", "older-names", "no-command", "four-drives")]
-    + [("", name) for name in ("init-container", "only-secrets")]
-    + [pytest.param(*case, marks=pytest.mark.soak) for case in ON_THE_OTHER_IMAGE],
+    [("minio", name) for name in ("folder-as-bucket", "older-names", "no-command", "four-drives", "init-container")]
+    + [("minio", "only-secrets"), ("", "for-the-default-image")],
 )
 def test_a_service_becomes_healthy_and_a_new_container_has_its_objects(engine, folder, target, name):
     (folder / "user").write_text("shop\n")

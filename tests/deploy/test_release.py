@@ -163,7 +163,7 @@ def test_the_list_of_dependencies_has_each_library_with_its_licence(release):
     listed = {f"{name.replace('-', '_')}-{version}".lower() for source, name, version, _ in rows if source == "pypi"}
     packed = re.findall(r"([^/]+)\.dist-info/\n", call("dpkg-deb", "--contents", only(release, "*.deb")).lower())
     assert set(packed) - listed == {f"trilith-{__version__}"}
-    assert ["debian", "curl"] in [row[:2] for row in rows]
+    assert {"curl", "minio-client"} <= {name for source, name, *_ in rows if source == "debian"}
 
 
 def test_a_wrong_tag_a_changed_tree_and_an_existing_folder_are_refused(repository, folder):

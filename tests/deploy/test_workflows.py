@@ -11,6 +11,7 @@ WORKFLOWS = ROOT / ".github/workflows"
 
 def test_actionlint_and_shellcheck_pass():
     call(program("shellcheck"), *(ROOT / ".ci" / name for name in ("release", "deb/build")))
+    call(program("shellcheck"), *(ROOT / "cluster/image").iterdir())
     call(program("actionlint"), *WORKFLOWS.iterdir())
 
 

@@ -7,8 +7,6 @@ import shutil
 import signal
 import socket
 import ssl
-import subprocess
-import sys
 import time
 from contextlib import closing, contextmanager
 from http.client import HTTPSConnection
@@ -122,10 +120,6 @@ def test_the_next_request_after_a_setting_is_served_with_it(folder):
                 "PUT", "/minio/admin/v3/set-config-kv", encrypt("first-secret", b"site region=lab"), {}
             ).body()
         assert b">lab<" in http.s3("GET", "/files?location=").body
-        variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(folder)}
-        variables["MC_HOST_own"] = access.endpoint.replace("//", "//shop:first-secret@")
-        subprocess.run([Path(__file__).parents[2] / "cluster/image/mc", "mb", "own/made"], env=variables, check=True)
-        assert http.s3("HEAD", "/made").status == 200
 
 
 @pytest.mark.parametrize("release", [*volumes.OLDER, pytest.param(volumes.NEWEST, marks=pytest.mark.guarantee)])

@@ -1,1 +1,1 @@
-"""The commands that accept MinIO's command lines: `trilith server`, and the `mc` replacement in the container image."""
+"""Commands for services that were written for MinIO: `trilith server`, and the alias `local` of the image's `mc`."""

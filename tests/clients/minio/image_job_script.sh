@@ -1,4 +1,4 @@
-# What init jobs and charts run. Each line succeeds with MinIO's client, and with the image's `mc`.
+# What init jobs and charts run. Each line succeeds on MinIO, and on `trilith server`.
 mc alias set job $URL $ROOT_USER "$ROOT_PASSWORD" --api S3v4 && mc alias ls job && mc --debug ready job/ 2> /dev/null
 mc mb job/jobs && mc mb --with-lock job/jobs-locked && ! mc find job/missing
 mc version suspend job/jobs && mc version info job/jobs | grep -i suspended

@@ -4,7 +4,6 @@ import json
 import os
 import socket
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -77,12 +76,14 @@ def test_an_init_script_has_the_same_results_in_two_runs(stores, tmp_path):
     assert not wrong, "\n".join(dict.fromkeys(wrong))
 
 
-@pytest.mark.parametrize("script", ["image_script.sh", "image_job_script.sh", "settings_script.sh"])
-def test_each_line_of_a_job_succeeds(stores, tmp_path, script):
-    real = Path(program("mc")).parent
-    own = f"{Path(__file__).parents[3] / 'cluster/image'}:{Path(sys.executable).parent}" if "image" in script else real
+@pytest.mark.parametrize(
+    "script", ["image_script.sh", "image_job_script.sh", "older_names_script.sh", "settings_script.sh"]
+)
+def test_each_line_of_a_job_succeeds_with_the_mc_of_the_image(stores, tmp_path, script):
+    (tmp_path / "minio-client").symlink_to(program("mc"))
+    programs = f"{Path(__file__).parents[3] / 'cluster/image'}:{tmp_path}"
     failed = []
-    for name, server, programs in zip(("minio", "trilith"), stores, (real, own), strict=True):
+    for name, server in zip(("minio", "trilith"), stores, strict=True):
         (folder := tmp_path / name).mkdir()
         environ = {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": str(folder), "URL": server.url}
         environ |= {"ROOT_USER": server.access_key, "ROOT_PASSWORD": server.secret_key}

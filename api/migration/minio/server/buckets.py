@@ -1,7 +1,6 @@
 """Creates the buckets that `trilith server` is asked to create at startup, and sets their anonymous access."""
 
 import json
-from fnmatch import fnmatchcase
 from typing import Any
 
 from api.client.http import Client
@@ -53,7 +52,7 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
         client.call("GET", bucket_path(name)).body()
         return False
     client.call("PUT", bucket_path(name)).body()
-    if statements := apply_anonymous_mode([], name, "", mode):
+    if statements := _anonymous_mode_statements(name, mode):
         client.send_json(
             "PUT", f"{bucket_path(name)}/policy", {"Version": "2012-10-17", "Statement": statements}
         ).body()
@@ -72,48 +71,25 @@ def change_anonymous_mode(client: Client, name: str, before: str, after: str) ->
         if error.code != "NoSuchBucketPolicy":
             raise
     found = [policy["Statement"]] if isinstance(policy["Statement"], dict) else policy["Statement"]
-    old = _anonymous_mode_statements(name, "", before)
+    old = _anonymous_mode_statements(name, before)
     if old and not any(one in found for one in old):
         return False
-    if statements := [one for one in found if one not in old] + _anonymous_mode_statements(name, "", after):
+    if statements := [one for one in found if one not in old] + _anonymous_mode_statements(name, after):
         client.send_json("PUT", path, policy | {"Statement": statements}).body()
     elif found:
         client.call("DELETE", path).body()
     return True
 
 
-def apply_anonymous_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
-    """Return the statements that a bucket policy has after `mc anonymous set MODE BUCKET/PREFIX`. Does no I/O.
-
-    Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode
-    allows.
-    """
-    previous = [one for each in ANONYMOUS_MODES for one in _anonymous_mode_statements(bucket, prefix, each)]
-    kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in previous]
-    for one in kept:
-        is_public = one.get("Effect") == "Allow" and one.get("Principal", "*") in ("*", {"AWS": "*"}, {"AWS": ["*"]})
-        resources = one.get("Resource", "*")
-        for resource in [resources] if isinstance(resources, str) else resources:
-            if is_public and mode != "public" and fnmatchcase(f"arn:aws:s3:::{bucket}/{prefix}*", resource):
-                message = (
-                    f"the policy of {bucket} has another statement that makes {resource} public; "
-                    "replace the policy with `mc anonymous set-json`"
-                )
-                raise Refused("InvalidArgument", message)
-    return kept + _anonymous_mode_statements(bucket, prefix, mode)
-
-
-def _anonymous_mode_statements(bucket: str, prefix: str, mode: str) -> list[Statement]:
-    statements: list[Statement] = [
+def _anonymous_mode_statements(bucket: str, mode: str) -> list[Statement]:
+    """Return the policy statements that `mc anonymous set MODE BUCKET` writes."""
+    return [
         {
             "Effect": "Allow",
             "Principal": {"AWS": ["*"]},
             "Action": sorted({f"s3:{action}" for access in ANONYMOUS_MODES[mode] for action in actions[access]}),
             "Resource": [f"arn:aws:s3:::{resource}"],
         }
-        for actions, resource in ((_BUCKET_ACTIONS, bucket), (_OBJECT_ACTIONS, f"{bucket}/{prefix}*"))
+        for actions, resource in ((_BUCKET_ACTIONS, bucket), (_OBJECT_ACTIONS, f"{bucket}/*"))
+        if ANONYMOUS_MODES[mode]
     ]
-    if prefix:
-        listing = ["s3:ListBucket"] if "download" in ANONYMOUS_MODES[mode] else []
-        statements[0] |= {"Action": listing, "Condition": {"StringEquals": {"s3:prefix": [prefix]}}}
-    return [one for one in statements if one["Action"]]
