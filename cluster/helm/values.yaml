@@ -37,12 +37,14 @@ service:
   port: 9000
 
 # The ingress terminates TLS. Clients inside the Kubernetes cluster use plain HTTP.
+# Traefik also needs the arguments in docs/examples/traefik-k3s.yaml, which an ingress cannot set.
 ingress:
   enabled: false
   className: ""
   host: s3.example.com
   tlsSecret: ""
-  # By default ingress-nginx refuses bodies over 1 MB, and buffers each body before forwarding it.
+  # The chart adds the annotations for Traefik. These are for the retired ingress-nginx, which by default refuses bodies
+  # over 1 MB, and buffers each body before forwarding it.
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"

@@ -68,6 +68,7 @@ class Namespace:
     def __init__(self, api: httpx2.Client, config: Path, name: str) -> None:
         self.name = name
         self.api = api
+        self.config = config
         self._options = [f"--kubeconfig={config}", f"--namespace={name}"]
         self._default_location = {"HOME": str(config.parent)}  # for their caches
         labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}

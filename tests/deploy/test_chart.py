@@ -1,15 +1,21 @@
 """The Helm chart on a real API server, with each of its commands inside the image (see `kubernetes`)."""
 
+import gzip
 import json
 import os
+import time
 
+import httpx2
 import pytest
 
 import trilith
+from tests.clients.scenarios.steps import KEYS
+from tests.deploy import traefik
 from tests.deploy.debian import ROOT
 from tests.deploy.engine import WAIT_S, s3_client
 from tests.deploy.kubernetes import Kubelet, Namespace, control_plane
 from tests.folders import short_folder
+from tests.polling import block_until
 from tests.seeded import random_bytes
 from tests.stored.releases import RELEASES, extract_source
 
@@ -144,6 +150,47 @@ def test_a_pod_of_any_user_takes_settings_and_keeps_a_volume_that_cannot_grow(na
     assert pod.run("id", "-u") == "1000650000\n"
     assert "eu-west-1" in pod.run("cat", "/data/store/cluster.toml")
     assert pod.run("trilith", "cat", "photos/key") == BODY.hex()
+
+
+def test_a_slow_upload_odd_keys_and_gzip_pass_through_traefik(namespace, kubelet, folder, monkeypatch):
+    traefik.install_resources(namespace)
+    trust = traefik.create_tls_secret(namespace, folder, "tls")
+    values = "--set=replicas=1,ingress.enabled=true,ingress.host=localhost,ingress.tlsSecret=tls"
+    assert "traefik-k3s.yaml" in deploy(namespace, kubelet, values, "--set-literal=settings=copies = 1")
+    pod = kubelet.containers[PODS[0]]
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(folder / "fullchain.pem"))
+
+    def slowly():
+        for _ in range(68):  # longer than Traefik's default for a whole request
+            yield BODY
+            time.sleep(1)
+
+    with (
+        traefik.running(namespace, pod, folder) as (plain, secure),
+        httpx2.Client(verify=trust, trust_env=False, timeout=WAIT_S) as http,
+    ):
+        block_until(lambda: http.get(f"{secure}/minio/health/ready").is_success, retried=(httpx2.TransportError,))
+        assert http.get(f"{plain}/minio/health/ready").status_code == 404
+        s3 = s3_client(secure, **json.loads(pod.run("cat", "/data/store/credentials.json")))
+
+        def link(action, key):
+            return s3.generate_presigned_url(action, {"Bucket": "default", "Key": key})
+
+        keys = {*KEYS, "a//b", "/leading", "trailing/", "../up", "%2F", "back\\slash", "semi;colon", "new\nline"}
+        for key in keys:
+            s3.put_object(Bucket="default", Key=key, Body=key.encode())
+            assert s3.get_object(Bucket="default", Key=key)["Body"].read() == key.encode()
+        assert {one["Key"] for one in s3.list_objects_v2(Bucket="default")["Contents"]} == keys
+        assert http.get(link("get_object", "a//b")).text == "a//b"
+
+        s3.put_object(Bucket="default", Key="packed", Body=(packed := gzip.compress(BODY)), ContentEncoding="gzip")
+        del http.headers["accept-encoding"]
+        with http.stream("GET", link("get_object", "packed")) as response:
+            assert b"".join(response.iter_raw()) == packed
+
+        length = {"content-length": str(68 * len(BODY))}
+        assert http.put(link("put_object", "slow"), content=slowly(), headers=length).status_code == 200
+        assert s3.get_object(Bucket="default", Key="slow")["Body"].read() == 68 * BODY
 
 
 def test_kubernetes_accepts_the_other_values(namespace):
