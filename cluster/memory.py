@@ -30,6 +30,10 @@ _COMMAND_BYTES = 52 * MIB
 _KERNEL_BYTES = 12 * MIB
 """The memory reserved for page tables and for the code that is being executed."""
 
+_BASE_CONNECTIONS = 544
+"""The connections of an API process in addition to those that grow with its budget. With these, one user can run 600
+slow uploads under a memory limit of 256 MiB, and 1,000 under 512 MiB. Each takes about 56 KiB (measured)."""
+
 
 class _RoleMemory(NamedTuple):
     idle_bytes: int  # memory of an idle process that has served some requests (measured)
@@ -150,7 +154,7 @@ class MemoryBudget:
         )
 
     def connections_max(self, limits: Limits) -> int:
-        automatic = 512 + self.count_fitting_in_budget(256 * KIB, 4096 - 512, 128)
+        automatic = _BASE_CONNECTIONS + self.count_fitting_in_budget(256 * KIB, 4096 - _BASE_CONNECTIONS, 96)
         return _configured_or_automatic(limits.connections_max, automatic)
 
     def https_port_limits(self, limits: Limits) -> Limits:

@@ -41,6 +41,11 @@ def test_a_setting_wins_also_if_it_is_the_full_size(monkeypatch):
     assert budget.transfer_memory_bytes_max(Limits(transfer_memory_bytes_max=256 * MIB)) == 256 * MIB
 
 
+@pytest.mark.parametrize(("limit_mib", "uploads"), [(256, 600), (512, 1000)])
+def test_one_user_has_connections_for_the_slow_uploads_that_the_manual_names(monkeypatch, limit_mib, uploads):
+    assert budget_of(monkeypatch, "api", limit_mib * MIB, roles()).connections_max(Limits()) * 8 // 9 >= uploads
+
+
 def test_the_manual_has_the_lowest_limits():
     page = (Path(__file__).parents[2] / "docs/configuration.md").read_text()
     for layout, host in {

@@ -39,7 +39,7 @@ def status_of(connection):
 
 
 @pytest.mark.skipif(not os.access("/sys/fs/cgroup/memory", os.W_OK), reason="needs root and cgroups v1")
-@pytest.mark.parametrize(("limit_mib", "stored_min"), [(256, 595), (512, 995)])
+@pytest.mark.parametrize(("limit_mib", "stored_min"), [(256, 600), (512, UPLOADS)])
 def test_crowds_fit_into_a_memory_limit(limit_mib, stored_min):
     def head_of(method, target, body=b""):
         signature = signer.signature_headers(method, target, body)
