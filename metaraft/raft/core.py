@@ -264,7 +264,7 @@ class RaftCore:
         needed."""
         member = self._member
         if member.majority == 1 and member.state == LEADER:
-            if member.commit < member.committable_index:
+            if (commit := member.commit) < self._log.last_index and commit < member.committable_index:
                 return now
             if not member.peers:
                 return math.inf

@@ -142,7 +142,7 @@ class RaftEngine(Elector):
 
     def tick(self) -> None:
         """Run the timers: campaign if an election is due, advance the commit index, and step down without a quorum."""
-        if self.state == LEADER:
+        if self._SyncObj__raftState == LEADER:
             self.advance_commit_index()
             if clock.now >= self._transfer_until:
                 self.transfer = None
@@ -174,10 +174,10 @@ class RaftEngine(Elector):
             self._request_votes()
 
     def propose(self, data: bytes) -> tuple[int, int]:
-        assert self.state == LEADER
-        index = self.log.last_index + 1
-        self.log.add(index, self.term, data)
-        return index, self.term
+        assert self._SyncObj__raftState == LEADER
+        index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
+        self.log.add(index, term, data)
+        return index, term
 
     def propose_membership_change(self, change: Change) -> tuple[int, int]:
         """Append a membership change to the leader's log, and return its index and term. It takes effect

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from operator import attrgetter
 
 import msgspec
 import trio
@@ -285,7 +286,7 @@ class Member:
             send=self._send_raft_message,
             limits=config.limits,
             timings=config.timings,
-            is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
+            is_sending=lambda: any(map(attrgetter("is_sending"), self._channels.values())),
             wall_ms=wall_ms,
             trusts_clock=config.clock.trust_synchronized,
             on_membership=self._membership_sync.update_connections,

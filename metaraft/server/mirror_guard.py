@@ -57,6 +57,10 @@ class MirrorGuard:
 
     def check_command(self) -> Unavailable | None:
         """Return the error for a command, or None if the leader may accept it."""
+        pair = self._keeper.pair
+        has_mirror = pair.partner is not None or self._keeper.synchronous.awaited is not None
+        if not (has_mirror or pair.outdated_by or self._is_outdated or self._is_waiting):
+            return None  # each command comes here, and most members await no mirror
         refusal = self.check_read() or self.check_mirror_drive(DRIVE_WAIT_S)
         return refusal or (not_leader_error(None) if self._lacks_partner else None)  # a retry finds the outcome
 

@@ -422,6 +422,8 @@ class ReadyLoop:
 
     def limit_commit_index(self, index: float) -> None:
         """Commit no entry after `index`, and commit the synced entries up to it now. May be called during a step."""
+        if index == self._commit_max:
+            return
         before, self._commit_max = self._commit_max, index
         self._core.limit_commit_index(index)
         status = self._logic.status

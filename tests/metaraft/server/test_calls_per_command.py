@@ -19,14 +19,14 @@ from tests.metaraft.metadata import COPIES, acks, disk_id, put, put_chunks
 
 CALLS_MAX = {
     1: {
-        ("put", 1): 294,
-        ("put", 16): 79,
-        ("overwrite", 16): 115,
-        ("delete", 16): 98,
+        ("put", 1): 253,
+        ("put", 16): 76,
+        ("overwrite", 16): 99,
+        ("delete", 16): 81,
         ("chunk", 16): 110,
-        ("part", 16): 120,
+        ("part", 16): 114,
     },
-    3: {("put", 1): 870},
+    3: {("put", 1): 830},
 }
 """By the number of members, then by the command and the size of its batch. Each limit is about 5 % above the usual
 count, which lacks the end of the transaction and the followers' execution."""
