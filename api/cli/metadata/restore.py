@@ -210,7 +210,7 @@ def _print_full_restore_result(
         print_message(
             f"{plural(under_replicated, 'chunk is', 'chunks are')} stored on fewer disks than the bucket requires"
         )
-    if report.thin:
+    if report.thin and not default:
         print_message(
             "such a bucket refuses writes until you run `trilith disk add` or `trilith bucket set NAME --copies N`"
         )
