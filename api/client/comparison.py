@@ -84,6 +84,20 @@ def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path
         return hashlib.file_digest(opened, "sha256").hexdigest() == entry.sha256
 
 
+def is_copy_of(client: Client, copy: tuple[Name, ObjectEntry], original: tuple[Name, ObjectEntry]) -> bool:
+    """Return whether an object is readable and has the content of another one. Each is given with its listing entry."""
+    one, other = copy[1], original[1]
+    if one.unreadable is True or one.size != other.size:
+        return False
+    if one.sha256 and other.sha256:
+        return one.sha256 == other.sha256
+    if one.etag == other.etag:
+        return True
+    # Listings omit the CRC, and the ETag of an encrypted object is random.
+    first, second = (objects.stat(client, name).get("crc64nvme") for name, _ in (copy, original))
+    return first is not None and first == second
+
+
 def _crc64nvme(opened: BinaryIO) -> int:
     add: Callable[[bytes, int], int] = crc64nvme
     value = 0

@@ -1,4 +1,4 @@
-"""`trilith sync`: synchronizes a folder to a prefix of a bucket, or a prefix to a folder.
+"""`trilith sync`: synchronizes a folder to a prefix of a bucket, or a prefix to a folder or to another prefix.
 
 A file and an object of the same size count as identical, without being read, in two cases:
 
@@ -69,7 +69,7 @@ upload, the next run of `sync` picks up the change (not measured)."""
 
 _UPLOAD_ATTEMPTS_MAX = 3
 
-type Change = tuple[Literal["store", "fetch", "delete"], str, int]
+type Change = tuple[Literal["store", "fetch", "copy", "delete"], str, int]
 """An action, the name of its file or object, and the size."""
 
 
@@ -137,11 +137,12 @@ def sync(
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
-    """Transfer new and changed files between a folder and a bucket.
+    """Transfer new and changed files between a folder and a bucket, or between two buckets.
 
     \b
     trilith sync FOLDER BUCKET/PREFIX
     trilith sync BUCKET/PREFIX FOLDER
+    trilith sync s3://BUCKET/PREFIX s3://BUCKET/PREFIX
 
     To resume after an interruption, run the same command again. If FOLDER could be mistaken for a bucket name, write
     ./FOLDER.
@@ -150,13 +151,17 @@ def sync(
     FOLDER or PREFIX.
     """
     options = SyncOptions(checksum, delete, plan, force, Exclusions(patterns), jobs)
-    uploads = _is_upload_direction(source, target)
+    kinds = _classify_arguments(source, target)
     access = find_connection_settings(*cluster)
     result = SyncResult()
     try:
-        with Client(access) as client, progress_meter(quiet=as_json or quiet) as progress:
-            if uploads:
+        with Client(access) as client, progress_meter(quiet=as_json or quiet, in_bytes="folder" in kinds) as progress:
+            if kinds[1] == "bucket":
                 warn(leading_slash_warning(names.parse_name(target).key))
+            if "folder" not in kinds:
+                origin, goal = names.parse_name(source), names.parse_name(target)
+                _sync_between_buckets(access, client, origin, goal, options, result, progress)
+            elif kinds[0] == "folder":
                 sync_to_bucket(access, client, Path(source), names.parse_name(target), options, result, progress)
             else:
                 _sync_to_folder(access, client, names.parse_name(source), Path(target), options, result, progress)
@@ -173,14 +178,13 @@ def sync(
 
 
 def _sync_result_lines(result: SyncResult, *, plan: bool) -> Iterator[str]:
-    words = {"store": "stored", "fetch": "fetched", "delete": "deleted"}
+    words = {"store": "stored", "fetch": "fetched", "copy": "copied", "delete": "deleted"}
     for action, name, size in result.done:
         yield f"{f'would {action}' if plan else words[action]} {escape_for_terminal(name)} {human_bytes(size)}"
 
 
-def _is_upload_direction(source: str, target: str) -> bool:
-    """Return whether the source is the local folder and the target is the bucket. Raises click.UsageError if the
-    direction is ambiguous."""
+def _classify_arguments(source: str, target: str) -> list[Literal["folder", "bucket"] | None]:
+    """Return what the source and the target are. Raises click.UsageError if that is ambiguous."""
     if not (source and target):
         raise click.UsageError("SOURCE and TARGET cannot be empty; for the current folder, write a dot")
     kinds = [_classify_as_folder_or_bucket(source), _classify_as_folder_or_bucket(target)]
@@ -192,15 +196,15 @@ def _is_upload_direction(source: str, target: str) -> bool:
         if "folder" not in kinds:
             fault = "is not a folder" if Path(source).exists() else "does not exist"
             raise click.UsageError(
-                f"{source!r} {fault}; to download a bucket into a new folder, write ./FOLDER "
-                "(`trilith cp -r` copies between buckets)"
+                f"{source!r} {fault}; to download a bucket into a new folder, write ./FOLDER, "
+                "and to sync two buckets, write s3:// before both"
             )
-    if kinds[0] == kinds[1]:
+    if kinds == ["folder", "folder"]:
         raise click.UsageError(
             f"one of {source!r} and {target!r} must be a folder and the other a bucket; write ./FOLDER or "
-            "s3://BUCKET/PREFIX (`trilith cp -r` copies between buckets)"
+            "s3://BUCKET/PREFIX"
         )
-    return kinds[0] == "folder"
+    return kinds
 
 
 def _classify_as_folder_or_bucket(text: str) -> Literal["folder", "bucket"] | None:
@@ -436,6 +440,52 @@ def _delete_extra_files(
                 file.unlink()
         if others and root != folder and not options.plan and not any(root.iterdir()):
             root.rmdir()
+
+
+def _sync_between_buckets(
+    access: ConnectionSettings,
+    client: Client,
+    source: Name,
+    target: Name,
+    options: SyncOptions,
+    result: SyncResult,
+    progress: ProgressMeter,
+) -> None:
+    old, new = names.with_trailing_slash(source.key), names.with_trailing_slash(target.key)
+    if source.bucket == target.bucket and (old.startswith(new) or new.startswith(old)):
+        raise click.UsageError(f"{source} and {target} overlap; neither may contain the other")
+    originals, spared = _objects_below_prefix(client, source, options.excluded)
+    if options.delete and not originals:
+        message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
+        raise Refused("NoSuchKey", message, detail={"status": "404"})
+    if not originals and not spared:
+        require_objects_below_prefix(client, Name(source.bucket, old))
+    copies, _ = _objects_below_prefix(client, target, options.excluded, checked=True)
+    kept = EncryptionPreserver(client, target.bucket)
+
+    def copy(entry: ObjectEntry, key: str, existing: ObjectEntry | None, client: Client, _: object) -> Change | None:
+        origin, goal = Name(source.bucket, entry.key), Name(target.bucket, key)
+        if existing is not None and comparison.is_copy_of(client, (goal, existing), (origin, entry)):
+            return None
+        if not options.plan:
+            objects.copy(client, origin, goal, kept.using(client).encryption_headers(goal, origin))
+        return "copy", str(goal), entry.size
+
+    with Transfers(access, options.jobs, progress, result.skipped) as transfers:
+        transfers.expect(str(source), len(originals))
+        for entry in originals.values():
+            key = new + entry.key.removeprefix(old)
+            transfers.submit(entry.key, 1, partial(copy, entry, key, copies.pop(key, None)), result.record)
+    if not options.delete or result.skipped.errors:
+        return
+    copied_backups = {one for key in originals for one in backup_prefixes(new + key.removeprefix(old))}
+    backups = set() if options.force else {one for key in copies for one in backup_prefixes(key)} - copied_backups
+    for backup in sorted(backups):
+        _print_kept_folder(f"{target.bucket}/{backup} is a full backup")
+    gone = [Name(target.bucket, key) for key in copies if backups.isdisjoint(backup_prefixes(key))]
+    client.close()  # the server may have closed the idle connection
+    for name in gone if options.plan else remove_objects(client, gone):
+        result.done.append(("delete", str(name), copies[name.key].size))
 
 
 def _objects_below_prefix(

@@ -12,6 +12,7 @@ from api.cli.objects import equal_files
 from api.cli.objects import sync as module
 from api.client.http import Client
 from api.protocols.rest.schema import ObjectEntry
+from cluster.host_files import BACKUP_FOLDER
 from tests.api.cli.served import commands
 from tests.replicas import replicas_below
 
@@ -321,7 +322,6 @@ async def test_put_leaves_out_files_that_are_stored_already(tmp_path: Path) -> N
         ("nothing", "box", None),
         ("tree", "tree", None),
         ("./a", "/b", None),
-        ("s3://a", "s3://b", None),
     ],
 )
 def test_which_side_is_the_folder(
@@ -331,9 +331,9 @@ def test_which_side_is_the_folder(
     Path("tree").mkdir()
     if upload is None:
         with pytest.raises(module.click.UsageError, match=r"write \./FOLDER"):
-            module._is_upload_direction(source, target)
+            module._classify_arguments(source, target)
     else:
-        assert module._is_upload_direction(source, target) is upload
+        assert module._classify_arguments(source, target) == (["folder", "bucket"] if upload else ["bucket", "folder"])
 
 
 async def test_objects_are_found_and_counted(tmp_path: Path) -> None:
@@ -359,3 +359,26 @@ async def test_objects_are_found_and_counted(tmp_path: Path) -> None:
             ["14.7", "KiB", "2", "default"],
             ["14.7", "KiB", "2", "total"],
         ]
+
+
+async def test_two_buckets_are_synchronized(tmp_path):
+    tree = make_tree(tmp_path / "tree")
+    async with commands() as (trilith, _):
+
+        async def changes(*words, code=0):
+            done = await trilith("sync", "s3://default/from", "s3://other/to", "--json", *words, code=code)
+            return [(one["action"], one["name"]) for one in json.loads(done.stdout).get("changes", ())]
+
+        await trilith("bucket", "add", "other")
+        for key in ("to/a.txt", "to/extra", "to/kept.tmp", f"to/{BACKUP_FOLDER}/pack", "to-sibling"):
+            await trilith("put", __file__, f"other/{key}")
+        assert await changes("--delete", code=3) == []
+        await trilith("put", str(tree / "a.txt"), "default/from/a.txt")
+        await trilith("put", __file__, "default/from/secret", "--key", "default")
+        expected = [("copy", "other/to/a.txt"), ("copy", "other/to/secret"), ("delete", "other/to/extra")]
+        for more in (["--plan"], []):
+            assert await changes("--delete", "--exclude", "*.tmp", *more) == expected
+        assert await changes("--delete", "--exclude", "*.tmp") == []
+        assert (await trilith("cat", "other/to/a.txt")).stdout == (tree / "a.txt").read_text()
+        assert "SSE-KMS" in (await trilith("stat", "other/to/secret")).stdout
+        assert "overlap" in (await trilith("sync", "s3://other", "s3://other/to", "--delete", code=2)).stderr
