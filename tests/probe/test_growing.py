@@ -209,7 +209,7 @@ def test_an_interrupted_host_add_is_finished_by_running_it_again(site):
     add = ("host", "add", "--address", one.address)
     with one.invitation(*add, is_used=False) as token:
         join(token, two, options=())
-    wait(one.status, lambda found: "host add" in str(found["findings"]))
+    one.wait_ok()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("api.cli.hosts.invite.raise_to_three_copies", lambda _config: None)  # ends before its last step
         with one.invitation(*add) as token:

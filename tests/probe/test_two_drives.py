@@ -193,6 +193,29 @@ def test_a_failover_pauses_nothing_but_a_copy_of_the_mirror_allows_none(folder):
 
 
 @pytest.mark.simulated
+@pytest.mark.parametrize("is_member_first", [True, False])
+def test_a_copy_that_the_server_has_overtaken_in_the_mirror_starts(folder, is_member_first):
+    folders, copies = filled(folder), [folder / "copy-a", folder / "copy-b"]
+    copy = partial(shutil.copytree, symlinks=True, ignore=shutil.ignore_patterns("*.sock", "*.new"))
+    with Server(*folders) as server:
+        server.put(LATER)
+        [mirror] = find_mirrors(next(folders[1].glob("chunk-*")))
+        start = mirror.locate_log()[1] + mirror.read_last_record()[1].end
+        if is_member_first:
+            copy(folders[0], copies[0])
+        server.put({f"small-{number}": 600 * b"x" for number in range(5)})
+        copy(folders[1], copies[1])
+        if not is_member_first:
+            copy(folders[0], copies[0])
+    with (copies[1] / mirror.base_file.relative_to(folders[1])).open("r+b") as file:
+        file.seek(start)
+        file.write(bytes(512 - start % 512))  # the tool has read this block before the writes
+    with Server(*copies) as server:
+        server.wait_whole(OBJECTS | LATER)
+        server.put(contents(2))
+
+
+@pytest.mark.simulated
 def test_an_idle_server_syncs_neither_drive(site):
     site.start(drives=2)
     site.put("key")

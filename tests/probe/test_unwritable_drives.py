@@ -126,6 +126,7 @@ def mounted(drives, count, kind, **options):
         (1, "xfs", False),
         (1, "tmpfs", False),
         (1, "btrfs", True),
+        (2, "ext4", True),
         (4, "ext4", False),
         (4, "xfs", True),
     ],
