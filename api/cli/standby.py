@@ -164,7 +164,7 @@ def skip(yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
         print_message("if a standby was promoted, both sites will accept writes, and those at this site will be lost")
         confirm()
     if is_waiting or yes:
-        operator.call("DELETE", "/standby-wait").body()
+        operator.call("POST", "/standbys/wait/skip").body()
     outcome = "no longer waits" if is_waiting else "does not wait"
     print_json({"was_waiting": is_waiting}) if as_json else print_message(f"this site {outcome} for its standbys")
 

@@ -40,7 +40,6 @@ ROUTE_PREFIXES: RoutePrefixes = {
     b"notifications": (b"/notifications/",),
     b"openapi.json": (b"/openapi.json",),
     b"promotion": (b"/promotion",),
-    b"standby-wait": (b"/standby-wait",),
     b"standbys": (b"/standbys",),
     b"status": (b"/status",),
     b"targets": (b"/targets",),

@@ -87,7 +87,7 @@ def standbys_blueprint(
         process.pending_fence = None
         return "", 204
 
-    @blueprint.delete("/standby-wait")
+    @blueprint.post("/standbys/wait/skip")
     @described()
     async def skip_standbys() -> ResponseReturnValue:
         """Serve clients after a start without having heard from all standbys. The next start waits again."""
@@ -119,7 +119,8 @@ async def _refuse_during_handover(meta: MetaCalls[MetaClient], name: str) -> Non
     """Raise Refused (HandoverUnderWay) if the standby has fenced this site, and may be about to serve clients."""
     space = (await meta.read(GetSpace())).space
     if space.is_handing_over and space.fenced_by == name:
-        silent_s, _ = (await read_standby_contacts(meta)).reports.get(name, (SILENT_S, None))
+        contacts = await read_standby_contacts(meta)
+        silent_s, _ = contacts.reports.get(name, (contacts.leading_s, None))
         if silent_s < SILENT_S:
             outcome = "it finishes its promotion or gives it up by itself"
-            raise Refused("HandoverUnderWay", f"the standby {name} has called {silent_s:.0f} s ago; {outcome}")
+            raise Refused("HandoverUnderWay", f"the standby {name} has not been silent for long; {outcome}")
