@@ -16,6 +16,7 @@ from api.host.backup import metadata_rows, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.operator.standby.follower import Follower
+from api.operator.standby.gate import PrimaryGate
 from api.operator.standby.lag import LagMeter
 from api.operator.standby.promotion import RunningStandby
 from api.operator.status import causes
@@ -51,6 +52,7 @@ from metaraft.rows.tree import LEAF, PAGE_HEADER
 from metaraft.rows.verified_pages import VerifiedPages
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
+from metaraft.server.start_wait import StartWait
 
 
 def _whole_product_mutant(
@@ -375,3 +377,20 @@ def _(original: Any, self: LagMeter) -> StandbyLag:
 )
 async def _(*_: Any) -> None:
     """a planned promotion fences the primary, but does not wait for its last writes"""
+
+
+@_whole_product_mutant(
+    "reads despite a fence", PrimaryGate, "admit_nowait", "the standby", "one-folder pause two-sites"
+)
+def _(original: Any, self: PrimaryGate) -> bool:
+    """a fenced site refuses only the writes of its clients"""
+    info = None if self._space.is_standby else self._space._info
+    return bool(original(self) or (info and info.fenced_by))
+
+
+@_whole_product_mutant(
+    "starts without its standby", StartWait, "assume_standbys", "the standby", "one-folder pause two-sites"
+)
+def _(original: Any, self: StartWait, _standbys: Any) -> None:
+    """a primary serves right after its start, although a standby may have replaced it"""
+    original(self, ())
