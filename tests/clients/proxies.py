@@ -128,13 +128,14 @@ def is_listening(port: int) -> bool:
 
 
 @contextmanager
-def running_proxy(file: str, store: Store) -> Iterator[Proxy]:
-    """The proxy of an example file."""
+def running_proxy(file: str, store: Store, check: str = "live") -> Iterator[Proxy]:
+    """The proxy of an example file. HAProxy uses the health check `check`."""
     with short_folder() as folder, socket.socket() as down, (folder / "trilith.log").open("ab") as log:
         down.bind(("127.0.0.1", 0))  # bound without listening, so that connections are refused
         (port,) = free_loopback_ports(1)
         make_certificate(folder)
         install(file, store, folder, port, down.getsockname()[1])
+        (folder / file).write_text((folder / file).read_text().replace("/health/live", f"/health/{check}"))
         if file.startswith("nginx"):
             (folder / "main.conf").write_text(NGINX_MAIN.replace("nginx.conf", file))
             line = [debian("nginx", "/usr/sbin/nginx"), "-e", "stderr", "-p", folder, "-c", folder / "main.conf"]
