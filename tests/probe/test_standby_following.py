@@ -178,8 +178,8 @@ def test_a_standby_with_space_for_one_set_of_files_follows_a_job_that_replaces_t
     old = {f"old-{number}": site.put(f"old-{number}", 8 * MIB) for number in range(2)}
     wait_until_caught_up(second)
     second.running.stop()
-    leave_space(second, 7 * MIB)
-    bodies = {"new": site.put("new", 8 * MIB)}
+    leave_space(second, 12 * MIB)
+    bodies = {"new": site.put("new", 16 * MIB)}
     delete(first, *old)
     if not is_log_kept:
         overflow_log(site)
@@ -200,7 +200,7 @@ def test_a_forced_promotion_lists_the_objects_that_a_full_standby_has_dropped(si
     delete(first, "old")
     wait(lambda: "has dropped content" in standby_facts(first).get("problem", ""))
     time.sleep(5)
-    assert "--force" in second.run("standby", "promote", "--yes", code=None)
+    assert "StandbyIncomplete" in second.run("standby", "promote", "--yes", code=None)
     first.running.stop()
     restart_after_power_cut(site, second)
     wait(lambda: standby_facts(second).get("complete_until"))

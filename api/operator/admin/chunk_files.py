@@ -70,10 +70,10 @@ async def store_chunk_files(
     chunk_id, files = chunk
     usable = {node.disk_id: node for node in admin.nodes.candidate_daemons_for_write(chunk_id, space, scheme.pool)}
     holders: list[list[bytes]] = [[] for _ in files]
-    reason = "no disk is up"
+    reason, is_full = "no disk is up", False
 
     async def put(index: int, node: ChunkClient) -> None:
-        nonlocal reason
+        nonlocal reason, is_full
         name, hashes, blocks, tail = files[index]
         deadline = trio.current_time() + admin.config.timings.request_deadline_s
         try:
@@ -82,6 +82,7 @@ async def store_chunk_files(
             admin.nodes.back_off_from_daemon(node)
             usable.pop(node.disk_id, None)
             reason = f"{node.name}: {error.code}: {error.message}"
+            is_full |= error.code == "DiskFull"
         else:
             holders[index].append(node.disk_id)
 
@@ -93,7 +94,7 @@ async def store_chunk_files(
         raise Unavailable(
             "TooFewDisks",
             f"no disk can store a restored chunk ({reason}); add a disk or a host, and run the command again",
-            detail={"reason": reason},
+            detail={"reason": reason, "is_full": is_full},
         )
     acks = (tuple(Ack(disk_id, space.revision) for disk_id in disks) for disks in holders)
     return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]

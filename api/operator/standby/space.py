@@ -24,6 +24,7 @@ from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import LOOKED_UP_IDS_MAX, FindReferenced
 from api.operator.standby.replica import Progress, ReplicaFiles
 from cluster.errors import Unavailable, suppress_refused
+from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -32,7 +33,7 @@ PAUSE_S_MIN = 10.0
 """The minimum time between two passes over all files. A long pass is followed by a pause of four times its length."""
 
 _RETRY_S = 300.0
-"""How long chunks that did not fit are not fetched again, unless a disk stops being full."""
+"""How long chunks that did not fit are not fetched again, unless the free space grows."""
 
 _log = get_logger("standby")
 
@@ -65,7 +66,7 @@ class SpaceReclaimer:
         self._next_pass_at = -math.inf
         self._needs_space = False  # whether step 1 has not helped, and nothing was stored since
         self._skips_until = 0
-        self._refused, self._retry_at = set[bytes](), -math.inf
+        self._refused, self._least_free, self._retry_at = set[bytes](), math.inf, -math.inf
 
     async def ensure(self, chunks: Sequence[ListedChunk], *, renews: bool = False) -> dict[bytes, str]:
         """Call `StandbyContent.ensure`. Raises Unavailable (StandbyFull) if the disks are full. Repeat the call then,
@@ -78,20 +79,23 @@ class SpaceReclaimer:
             try:
                 faults = await self._content.ensure(chunks, renews=renews)
             except Unavailable as error:
-                if error.code != "TooFewDisks" or not any(self._full_disks()):
+                if not self._is_full(error):
                     raise
-                self._refused, self._retry_at = ids, trio.current_time() + _RETRY_S
+                self._refused, self._least_free, self._retry_at = ids, math.inf, trio.current_time() + _RETRY_S
             else:
                 self._needs_space, self._retry_at = False, -math.inf
                 return faults
         await self.free_space(chunks)
         raise Unavailable("StandbyFull", "its drives are full; add a drive, or delete data at the primary")
 
-    def _would_fail_again(self, ids: set[bytes]) -> bool:
-        return trio.current_time() < self._retry_at and self._refused <= ids and all(self._full_disks())
+    def _is_full(self, error: Unavailable) -> bool:
+        has_full_disk = any(one.status and one.status.state == "full" for one in self._replica.admin.nodes.status())
+        return error.code == "TooFewDisks" and bool(has_full_disk or (error.detail or {}).get("is_full"))
 
-    def _full_disks(self) -> list[bool]:
-        return [one.status.state == "full" for one in self._replica.admin.nodes.status() if one.status]
+    def _would_fail_again(self, ids: set[bytes]) -> bool:
+        free = sum(one.status.bytes_free for one in self._replica.admin.nodes.status() if one.status)
+        self._least_free = min(self._least_free, free)
+        return trio.current_time() < self._retry_at and self._refused <= ids and free < self._least_free + MIB
 
     async def free_space(self, wanted: Sequence[ListedChunk] = ()) -> None:
         """Take the next step, if it is due. `wanted` has the chunks that are being stored.

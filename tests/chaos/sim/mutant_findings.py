@@ -68,6 +68,7 @@ LAST_SEEDS = {
     "skims over a new term": 8,
     "skips the first entry that a follower lacks": 1,
     "swaps any draft": 3,
+    "takes an unknown lag for zero": 1,
     "truncates what matches": 1,
     "trusts notices of the dead": 29,
     "trusts the layout during a growth": 7,
