@@ -130,7 +130,7 @@ def test_a_drive_of_a_server_with_two_parity_fragments_leaves_with_its_member(si
         drive.erase()
         restart_with(site, [one for one in server.drives if one != drive])
         site.wait_ok()
-        browser("read", "overview", "Without losing data or stopping")
+        browser("read", "overview", "The cluster works")
     assert [one["up"] for one in site.status()["members"]] == [True] * 3
     assert_has(site, objects)
 
