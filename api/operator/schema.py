@@ -79,7 +79,7 @@ class MemberFacts(msgspec.Struct):
     * `host` is the address at which this process reaches the member. It is empty for a Unix socket.
     * `joining` means that the member was added, but does not count towards the quorum yet.
     * If the member itself has no free space for writes, `refusal` is the error code and `shortage` the description.
-    * `mirror` is null if the member is down.
+    * `mirror` is null if the member is down. `folder` is its last reported folder, or empty if unknown.
     * `is_foreign` means that a different cluster responds at the member's address.
     * `sync_s` is the typical duration of an fsync on the member's drive.
     * `catch_up` is null unless the member lags far behind the leader.
@@ -118,6 +118,7 @@ class MemberFacts(msgspec.Struct):
     map_bytes: int = 0
     page_s: float = 0.0
     walk_s: float = 0.0
+    folder: str = ""
 
     @property
     def drive_fault(self) -> str:

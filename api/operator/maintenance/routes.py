@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 
 import msgspec
 import trio
@@ -307,7 +308,16 @@ def _remaining_manual_steps(facts: StatusFacts, name: str) -> tuple[str, ...]:
     host = next((one for one in facts.hosts if name in one.disks), None)
     host_name = host.name if host and host.name else "its host"
     command = shlex.join(("trilith", "disk", "remove", name, *(("--dir", host.folder) if host and host.folder else ())))
+    parents = {Path(one.folder).parent for one in facts.chunkds if one.name == name and one.folder}
+    members = [
+        one.name for one in facts.members if host and one.name in host.members and Path(one.folder).parent in parents
+    ]
+    then = (
+        f". Keep the drive mounted, because it also has the metadata of {', '.join(members)}"
+        if members
+        else " before you unmount the drive"
+    )
     return (
-        f"to stop its chunk daemon, open a shell on {host_name} and run `{command}` before you unmount the drive",
+        f"to stop its chunk daemon, open a shell on {host_name} and run `{command}`{then}",
         "keep the disk's folder until the status is ok",
     )

@@ -331,6 +331,8 @@ class StatusReader:
             role="standby" if nodes.space.is_standby else "primary",
             standbys=[self._process.standby.facts()] if self._process.standby else None,
         )
+        for member in facts.members:
+            member.folder = memory.folders.get((member.host, member.name), "")
         folders.mark_nodes_on_failed_drives(facts, problems)
         services.infer_host_of_this_process(facts, {node.name for node in nodes.up() if node.on_this_host})
         facts.hosts = hosts.group_nodes_by_host(facts, config.home, partial(capacity_of_responding_disks, nodes))

@@ -45,6 +45,7 @@ async def test_a_remote_command_shows_the_plan_and_changes_nothing_unless_confir
         assert "CannotDrain" in (await trilith("disk", "drain", "chunk-2", "--yes", code=1)).stderr
         removed = (await trilith("disk", "remove", "chunk-1", "--yes")).stdout
         assert f"`trilith disk remove chunk-1 --dir {cluster.config.base}`" in removed
+        assert "Keep the drive mounted, because it also has the metadata of meta-1" in removed
         assert (await first_disk(trilith))["name"] == "chunk-2"
 
 
