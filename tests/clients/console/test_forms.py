@@ -28,8 +28,9 @@ def new_cluster(folder):
 
 @pytest.mark.clients
 @pytest.mark.parametrize("table", sorted(file.stem for file in HERE.glob("forms_of_*.py")))
-def test_a_form_saves_what_it_shows_once_and_keeps_the_rest(table):
+def test_a_form_saves_what_it_shows_once_and_keeps_the_rest(table, tmp_path, monkeypatch):
     python = environment("console", HERE / "requirements.txt")
+    monkeypatch.setenv("TRILITH_BACKUPS", str(tmp_path))
     with short_folder() as folder, new_cluster(folder / "c") as roles:
         access, url = roles.access(), f"http://{roles.config.api[0].operator_listen}"
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
