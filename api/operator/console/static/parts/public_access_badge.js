@@ -4,7 +4,8 @@ import { html } from "../vendor/preact.js";
 import { bucketPath, callApi } from "./api.js";
 import { Badge, useCurrent } from "./fields.js";
 
-function describeAccess({ access, still_public: others = [], public_folders: folders = [] }) {
+// Returns [name, explanation] for an access report, or [] for a private bucket.
+export function describeAccess({ access, still_public: others = [], public_folders: folders = [] }) {
   if (access === "public-read") return ["public", "Anyone can read and list this bucket, without an access key"];
   const folderNames = folders.map(({ folder }) => folder);
   const isByFolders = folderNames.length > 0 && !folderNames.includes("") && others.every(({ by }) => by.startsWith("the public "));

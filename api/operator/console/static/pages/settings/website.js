@@ -6,15 +6,18 @@ import { openConfirm } from "../../parts/dialog.js";
 import { Problem } from "../../parts/fields.js";
 import { plural } from "../../parts/format.js";
 import { Field, Switch } from "../../parts/inputs.js";
+import { describeAccess } from "../../parts/public_access_badge.js";
 import { SettingRow } from "../../parts/rows.js";
 import { warnIfStillPublic } from "./access.js";
 
-// Returns whether some objects can be read without a key, or undefined if the user may not see that.
-async function loadIsPublic(bucket, signal) {
+const PUBLIC_PARTS = { public: "all", "partly public": "some", "may be public": "some" };
+
+// Returns which objects can be read without a key: "all", "some" or "none", or undefined if the user may not see that.
+async function loadPublicPart(bucket, signal) {
   const report = await getter(bucketPath(bucket, "/access"))(signal).catch((error) => {
     if (error.code !== "AccessDenied") throw error;
   });
-  return report && (report.access === "public-read" || Boolean(report.still_public?.length));
+  return report && (PUBLIC_PARTS[describeAccess(report)[0]] ?? "none");
 }
 
 // Returns the address of the website with the name `host`, on the object port at `endpoint`.
@@ -28,18 +31,18 @@ const summary = ({ website, hosts, endpoint }) => html`
   ${website?.redirect_all && ` All requests are redirected to ${website.redirect_all.host}.`}
 `;
 
-const notes = ({ website, isPublic }) => website?.index && isPublic === false && html`
+const notes = ({ website, publicPart }) => website?.index && publicPart === "none" && html`
   <${Problem} kind="warn" text="The bucket is private, so visitors of the website get the error 403." />
 `;
 
-const fields = ({ website, isPublic }) => (website?.redirect_all ? html`<${Field} label="Redirect all requests to" name="host" required value=${website.redirect_all.host} />` : html`
+const fields = ({ website, publicPart }) => (website?.redirect_all ? html`<${Field} label="Redirect all requests to" name="host" required value=${website.redirect_all.host} />` : html`
   <div class="pair">
     <${Field} label="Index page" name="index" required value=${website?.index ?? "index.html"} />
     <${Field} label="Error page" name="error" value=${website?.error} placeholder="404.html" />
   </div>
-  ${isPublic === false && html`
+  ${publicPart && publicPart !== "all" && html`
     <${Switch} name="public">Let everybody read the objects of this bucket, but not list them<//>
-    <p class="muted">The bucket is private. Without this, visitors get the error 403.</p>
+    <p class="muted">Without this, visitors get the error 403 for ${publicPart === "none" ? "every page" : "each page that is not public"}.</p>
   `}
 `);
 
@@ -50,8 +53,8 @@ const websiteOf = (draft, before) => (before?.redirect_all
 export function Website({ bucket, mayChange }) {
   const path = bucketPath(bucket, "/website");
   async function load(signal) {
-    const [report, isPublic, { url }] = await Promise.all([getter(path)(signal), loadIsPublic(bucket, signal), getter("/endpoint")(signal)]);
-    return { ...report, isPublic, endpoint: url };
+    const [report, publicPart, { url }] = await Promise.all([getter(path)(signal), loadPublicPart(bucket, signal), getter("/endpoint")(signal)]);
+    return { ...report, publicPart, endpoint: url };
   }
   const form = {
     title: "Website",
