@@ -38,8 +38,8 @@ from cluster.tasks import leaf_exceptions
 from cluster.volumes import missing_durability_error
 from cluster.work_folder import server_folders
 from metaraft.backup.restore import restore_member_from_backup
-from metaraft.protocol.messages import NOT_REPAIRED
 from metaraft.raft.log import LostEntries
+from metaraft.repair.errors import NOT_REPAIRED
 from metaraft.repair.start import (
     has_single_member,
     record_clean_stop,

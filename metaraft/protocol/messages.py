@@ -320,10 +320,6 @@ class MoveLeader(msgspec.Struct, frozen=True, array_like=True):
 type MirrorState = Literal["current", "starting", "failed", "none", "off"]
 
 
-NOT_REPAIRED = "NotMended"
-"""The error code of a member that cannot repair its files. Released programs know it by this spelling."""
-
-
 class Mended(msgspec.Struct, frozen=True):
     """The record that a member has rebuilt its damaged files from `sources` at `time_ms`.
 

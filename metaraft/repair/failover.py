@@ -18,7 +18,8 @@ from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.mirror.pair_records import CompleteMirror, find_complete_mirrors, record_failover, unmark_complete
 from metaraft.mirror.reader import Mirror
-from metaraft.protocol.messages import NOT_REPAIRED, Mended
+from metaraft.protocol.messages import Mended
+from metaraft.repair.errors import not_repaired_error
 from metaraft.repair.install import create_rebuilt_journal
 from metaraft.repair.surviving_files import SurvivingFiles
 from metaraft.storage.filesystem import disable_copy_on_write
@@ -74,12 +75,12 @@ def _build_member(config: Config, node: MemberConfig, source: CompleteMirror, dr
     try:
         _, last = mirror.read_last_record()
     except Corrupt as error:
-        raise Corrupt(NOT_REPAIRED, f"{_CAUSE}; {error.message}") from error
+        raise not_repaired_error(f"{_CAUSE}; {error.message}") from error
     whole = next((one for one in surviving.list_rebuild_candidates() if one.route.end.entry == last.index), None)
     if whole is None or (built := surviving.build_database(whole, draft / "store")) is None:
-        raise Corrupt(NOT_REPAIRED, "; ".join([_CAUSE, f"the mirror {mirror.folder} is damaged", *surviving.faults]))
+        raise not_repaired_error("; ".join([_CAUSE, f"the mirror {mirror.folder} is damaged", *surviving.faults]))
     if built.membership.assignments.keys() != {node.slot}:
-        raise Corrupt(NOT_REPAIRED, f"{_CAUSE}; the metadata lists other members, which may have newer changes")
+        raise not_repaired_error(f"{_CAUSE}; the metadata lists other members, which may have newer changes")
     incarnation, end = built.membership.assignments[node.slot].incarnation, whole.route.end
     create_rebuilt_journal(draft, config, node.slot, incarnation, end, max(end.term, last.term) + 1)
     with database_file_path(draft).open("rb") as file:

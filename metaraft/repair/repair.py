@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.config import Config, MemberConfig
-from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.protocol.addresses import local_member_slots
-from metaraft.protocol.messages import NOT_REPAIRED, Mended
+from metaraft.protocol.messages import Mended
 from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.rebuild.logs import LogPosition, RaftHistoryEvidence, ScannedLog, join_spans_into_continuous_log
 from metaraft.rebuild.routes import ReplayableLogRange
 from metaraft.repair.diagnosis import DatabaseDiagnosis, JournalDiagnosis
+from metaraft.repair.errors import not_repaired_error
 from metaraft.repair.install import DRAFT_FOLDER, create_rebuilt_journal, install_rebuilt_files
 from metaraft.repair.surviving_files import (
     RebuildCandidate,
@@ -81,7 +81,7 @@ def repair_members(
         if len(local_voters) < built.membership.majority or assigned.keys() - local_member_slots(
             config, built.membership
         ):
-            raise Corrupt(NOT_REPAIRED, f"{cause}; the metadata lists other members, which may have newer changes")
+            raise not_repaired_error(f"{cause}; the metadata lists other members, which may have newer changes")
         repaired = Mended(
             _now_ms(), cause, best.sources, _describe_missing_changes(route, built, surviving, members), is_copy
         )
@@ -222,9 +222,7 @@ def _build_first_usable_candidate(
     for one in found:
         if (built := surviving.build_database(one, folder / DRAFT_FOLDER / "store")) is not None:
             return one, built
-    raise Corrupt(
-        NOT_REPAIRED, "; ".join([cause, "no copy of the metadata is intact and up to date", *surviving.faults])
-    )
+    raise not_repaired_error("; ".join([cause, "no copy of the metadata is intact and up to date", *surviving.faults]))
 
 
 @contextmanager

@@ -30,7 +30,7 @@ from cluster.linux import fcntl
 from cluster.log import get_logger
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S
 from metaraft.protocol.addresses import config_with_membership, load_cached_membership, local_member_slots
-from metaraft.protocol.messages import NOT_REPAIRED, Mended
+from metaraft.protocol.messages import Mended
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
 from metaraft.repair.copies import mark_server_if_copied
@@ -43,6 +43,7 @@ from metaraft.repair.diagnosis import (
     read_mirror_end_positions,
     verify_small_mirrors,
 )
+from metaraft.repair.errors import not_repaired_error
 from metaraft.repair.failover import maybe_fail_over
 from metaraft.repair.install import READY_FOLDER, finish_interrupted_install
 from metaraft.repair.last_write import adopt_last_mirror_write
@@ -230,7 +231,7 @@ def _handle_unwritable_drive(config: Config, folder: Path, damage: str) -> Itera
                 if error.errno == errno.EROFS
                 else f"once this error is fixed: {error}"
             )
-            raise Corrupt(NOT_REPAIRED, f"{damage}; the member can repair its files {remedy}") from error
+            raise not_repaired_error(f"{damage}; the member can repair its files {remedy}") from error
 
 
 # ---- all members of a host

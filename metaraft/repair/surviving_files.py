@@ -19,7 +19,6 @@ from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S, error_message
 from metaraft.mirror.reader import Mirror
-from metaraft.protocol.messages import NOT_REPAIRED
 from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.raft.membership import Membership
 from metaraft.rebuild.isolation import run_in_child_process
@@ -31,6 +30,7 @@ from metaraft.rebuild.routes import (
     find_longest_replayable_range,
 )
 from metaraft.repair.diagnosis import NON_DAMAGE_ERRNOS, list_usable_mirrors, read_database_entry_fingerprints
+from metaraft.repair.errors import not_repaired_error
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
 
@@ -180,7 +180,7 @@ def conflicting_histories_error(traces: Sequence[RaftHistoryEvidence]) -> Corrup
     """Build the error for sources of metadata whose log histories conflict, when no history is backed by more sources
     than the others."""
     names = " and ".join(one.log.source for one in traces)
-    return Corrupt(NOT_REPAIRED, f"{names} have different histories, because a copy of the cluster has run on its own")
+    return not_repaired_error(f"{names} have different histories, because a copy of the cluster has run on its own")
 
 
 def _build_database_in_process(config: Config, candidate: RebuildCandidate, folder: Path) -> RebuiltDatabase:
