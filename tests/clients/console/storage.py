@@ -105,6 +105,7 @@ def edit_classes(visitor: Visitor) -> None:
     row = page.get_by_role("row", name="STANDARD_IA 2 copies shared with STANDARD")
     row.wait_for()
     visitor.press("Change the disks of STANDARD_IA")
+    visitor.settle()
     boxes = page.locator("dialog[open] input[name=disks]").all()
     assert len(boxes) == 3
     for box in boxes:
