@@ -47,9 +47,9 @@ def change_disk(visitor: Visitor, title: str, action: str) -> None:
 def watch_drain(visitor: Visitor, disk: str) -> None:
     """The number of chunks to copy falls while the disk is still draining."""
     counter = disk_row(visitor, disk).get_by_text(re.compile(r"\d to copy"))
-    first = counter.inner_text()
-    expect(counter).not_to_have_text(first, timeout=LONG_MS)
-    assert 0 < int(counter.inner_text().split()[0]) < int(first.split()[0])
+    first = int(counter.inner_text().split()[0])  # an estimate, which may still be corrected by a little
+    while int((shown := counter.inner_text()).split()[0]) > 0.9 * first:
+        expect(counter).not_to_have_text(shown, timeout=LONG_MS)
     visitor.page.get_by_role("progressbar", name="Repair").wait_for()
 
 

@@ -89,7 +89,7 @@ def test_a_stopped_first_backup_is_removed_or_continued_and_what_is_in_use_stays
             assert words(refusal) in words(site.run(command, "remove", name, code=1).stderr)
         assert site.operator("POST", "/targets/far/test").json["ok"]
 
-        site.run("bucket", "set", "files", "--versioning=on")
+        site.run("bucket", "set", "files", "--versioning")
         site.run("replication", "add", "files", "far")
         assert site.operator("POST", "/targets", {"name": "hook", "url": refusing}).status == 201
         rule = {"id": "new", "target": "hook", "events": ["s3:ObjectCreated:*"]}
