@@ -89,7 +89,7 @@ async def test_a_link_ends_with_its_time_and_with_the_permissions_of_its_owner()
         assert await box.readable(query) == ["a/b/2"]
         await box.cluster.done("DELETE", f"/keys/{ann.access}", app=box.cluster.apps.operator)
         assert await box.readable(query) == []
-        brief, shared = await box.link(box.root, "a/1", 60), box.cluster.apps.router._visits._links
+        brief, shared = await box.link(box.root, "a/1", 60), box.cluster.apps.router.visits._links
         assert await box.readable(query_of(brief)) == ["a/1"]
         later = shared.now() + 61
         object.__setattr__(shared, "now", lambda: later)

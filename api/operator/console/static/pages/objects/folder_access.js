@@ -26,12 +26,12 @@ const hasOwnAccount = (user) => user.arn.endsWith(":root");
 // Returns the new user with its key, or nothing if the user existed.
 async function grant(place, form) {
   const name = form.get("name").trim();
-  const rights = form.get("level").split(",");
+  const given = { buckets: [place], rights: form.get("level").split(",") };
   const user = (await loadUsers()).find((one) => one.name === name);
-  if (!user) return callApi("POST", "/operator/users", { name, grants: [{ buckets: [place], rights }] });
+  if (!user) return callApi("POST", "/operator/users", { name, grants: [given] });
   if (hasOwnAccount(user)) throw new FieldError("name", `${name} has a separate account with its own buckets. Enter another name to create a user for this folder.`);
   const kept = user.grants.map((one) => ({ ...one, buckets: one.buckets.filter((each) => each !== place) })).filter(({ buckets }) => buckets.length);
-  await callApi("PUT", `/operator/users/${encodeURIComponent(name)}`, { grants: [...kept, { buckets: [place], rights }], partial_name: true });
+  await callApi("PUT", `/operator/users/${encodeURIComponent(name)}`, { grants: [...kept, given], partial_name: true });
   notify(`${name} can now use ${place}.`);
   return undefined;
 }
@@ -67,8 +67,8 @@ export function FolderAccess({ bucket, folder }) {
     <section>
       <h3>People</h3>
       <${WhenLoaded} loaded=${users}>${(all) => html`
-        <ul class="versions">${all.flatMap(({ name, grants }) => grants.filter(({ buckets }) => buckets.includes(place)).map(({ rights }) => html`
-          <li><span><a href=${routeUrl(["users"], { show: name })}>${name}</a><small>${rights.join(", ")}</small></span></li>
+        <ul class="versions">${all.flatMap(({ name, grants }) => grants.filter(({ buckets }) => buckets.includes(place)).map((one) => html`
+          <li><span><a href=${routeUrl(["users"], { show: name })}>${name}</a><small>${one.rights.join(", ")}</small></span></li>
         `))}</ul>
         <button class="secondary" onClick=${open}>Give a person access</button>
       `}<//>

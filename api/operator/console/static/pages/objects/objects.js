@@ -206,7 +206,7 @@ export function Objects({ route, session }) {
           <${SelectionActions} session=${session} bucket=${bucket} folder=${folder} selection=${selection} isDeleted=${isDeleted} may=${may} />
         ` : html`
           <span role="status">${entries.length > 0 && `${plural(entries.length, "entry", "entries")}${done || sorting.notice ? "" : find ? " so far" : ", more below"}`}</span>
-          ${listing.resume && html`<button class="link" onClick=${listing.resume}>Search further</button>`}
+          ${listing.resume && html`<button class="link" onClick=${listing.resume}>Continue the search</button>`}
           ${listing.error && entries.length > 0 && html`<button class="link" onClick=${listing.reload}>The rest could not be loaded. Try again</button>`}
           ${about.data && html`<span class="muted">${bucket}: ${plural(about.data.objects, about.data.versioning === "off" ? "object" : "version")}, ${formatSize(about.data.bytes)}</span>`}
         `}
