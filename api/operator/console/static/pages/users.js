@@ -22,7 +22,7 @@ const GRANTS_POLICY = "rights"; // the inline policy that holds a user's grants,
 
 const showAll = () => navigate(["users"]);
 
-async function loadUsers(signal) {
+export async function loadUsers(signal) {
   const users = [];
   let after;
   do {

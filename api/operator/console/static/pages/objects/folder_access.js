@@ -1,25 +1,16 @@
 // Gives a person one folder: it adds a permission to a user, or creates a user who has only that permission.
 
 import { html } from "../../vendor/preact.js";
-import { callApi, queryString } from "../../parts/api.js";
+import { callApi } from "../../parts/api.js";
 import { SecretDialog, openDialog, openForm } from "../../parts/dialog.js";
 import { CopyField, WhenLoaded, useCurrent } from "../../parts/fields.js";
 import { FieldError } from "../../parts/form.js";
 import { Field, Radios } from "../../parts/inputs.js";
 import { notify } from "../../parts/notices.js";
 import { routeUrl } from "../../parts/route.js";
+import { loadUsers } from "../users.js";
 
 const LEVELS = [["read,list", "Read and download"], ["read,write,delete,list", "Also upload, rename and delete"]];
-
-async function loadUsers(signal) {
-  const users = [];
-  let page = {};
-  do {
-    page = await callApi("GET", `/operator/users${queryString({ limit: 1000, details: true, after: page.next })}`, undefined, { signal });
-    users.push(...page.users);
-  } while (page.next);
-  return users;
-}
 
 const hasOwnAccount = (user) => user.arn.endsWith(":root");
 
