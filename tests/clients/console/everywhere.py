@@ -60,8 +60,9 @@ FOCUS = """() => {
     element.wasFocused = true;
     if (!element.matches("CONTROLS")) return element === document.body ? "end" : "";
     const box = element.getClientRects()[0];
-    const [x, y] = [box.left + box.width / 2, box.top + Math.min(box.height / 2, 12)];
-    const isCovered = !element.contains(document.elementFromPoint(x, y));
+    const x = box.left + box.width / 2;
+    const heights = box.height > 60 ? [box.top + 12, box.bottom - 12] : [box.top + box.height / 2];
+    const isCovered = !heights.some((y) => element.contains(document.elementFromPoint(x, y)));
     const isOutside = box.left < 0 || box.right > innerWidth;
     const isCut = element.matches("button") && (isOutside || element.scrollWidth > element.clientWidth + 1);
     return isCovered || isCut ? `${isCut ? "cut off" : "covered"}: ${element.outerHTML.slice(0, 200)}` : "";
