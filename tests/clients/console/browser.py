@@ -136,11 +136,11 @@ class Visitor:
         assert not problems, "\n".join([self.page.url, *problems])
 
     def check_width(self) -> None:
-        """The page does not scroll sideways, and no number is cut off."""
+        """The page and its dialogs do not scroll sideways, and no number is cut off."""
         cut = "(cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent)"
         assert self.page.locator("td.number").evaluate_all(cut) == [], self.page.url
-        for element in (self.page.locator("html"), self.page.locator(".content")):
-            assert element.evaluate("(element) => element.scrollWidth - element.clientWidth") <= 0, self.page.url
+        wide = "(all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.tagName)"
+        assert self.page.locator("html, .content, dialog[open] > article").evaluate_all(wide) == [], self.page.url
 
     def close(self) -> None:
         """Close the page. Fails if there was an error in it."""

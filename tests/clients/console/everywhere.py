@@ -171,12 +171,24 @@ class Walk:
         self.open_dialogs(place)
 
 
+def check_the_walk(root):
+    """The walk finds a button that has no name, is too wide, and is out of the keyboard's reach."""
+    walk = Walk(root)
+    root.go("nowhere")
+    button = "Object.assign(document.createElement('button'), { tabIndex: -1, style: 'width: 2000px' })"
+    root.page.evaluate(f"document.querySelector('main').append({button})")
+    walk.inspect("a faulty page")
+    assert all(text in str(walk.problems) for text in ("button-name", "check_width", "does not reach")), walk.problems
+    root.page.reload()
+
+
 def main(style, folder, *only):
     pages = re.findall(r"^  (\w+): \{ title:", MAIN.read_text(), re.MULTILINE)
     assert set(pages) == {re.split("[/?]", place)[0] for place in PLACES}, "each page needs a place in this walk"
     with chromium() as browser:
         root = signed_in(browser, phone=style == "phone", dark=style == "phone")
         root.page.on("dialog", lambda question: question.accept())
+        check_the_walk(root)
         backup, walk = fill(root, folder), Walk(root)
         for place in only or PLACES:
             walk.visit(backup if place == "backup" else place)
