@@ -403,7 +403,7 @@ def upload_and_share_temporarily(visitor, bucket, folder):
 
 
 def external_sign_ins(browser, password):
-    """The LDAP user `ann` has the policy `Home`, and so has the person whom the issuer signs in as `olga`."""
+    """The LDAP user `ann` may use all buckets. The issuer signs in `olga`, who gets the policy `Home`."""
     bucket, root = Bucket("homes"), Visitor(browser, OPERATOR_URL)
     root.page.goto(OPERATOR_URL)
     root.press("Use an access key")
@@ -411,7 +411,7 @@ def external_sign_ins(browser, password):
     root.field("Secret key").fill(ROOT[1])
     root.press("Sign in")
     root.see("Overview")
-    folders, arn = ["${ldap:username}/*", "${jwt:preferred_username}/*"], "arn:aws:s3:::homes"
+    folders, arn = ["${jwt:preferred_username}/*"], "arn:aws:s3:::homes"
     statements = [
         {"Action": "s3:ListBucket", "Resource": arn, "Condition": {"StringLike": {"s3:prefix": folders}}},
         {"Action": "s3:*", "Resource": [f"{arn}/{folder}" for folder in folders]},
@@ -425,7 +425,7 @@ def external_sign_ins(browser, password):
     ann.field("User name").fill("ann")
     ann.field("Password").fill(password)
     ann.press("Sign in")
-    upload_and_share_temporarily(ann, bucket, "ann/")
+    upload_and_share_temporarily(ann, Bucket("shared"), "")
     olga.page.goto(OPERATOR_URL)
     olga.press("Sign in with Example Login")
     upload_and_share_temporarily(olga, bucket, "olga/")

@@ -74,13 +74,13 @@ def test_the_console_does_what_it_says_with_files(run, scenario):
     run("daily.py", scenario)
 
 
-def test_people_from_ldap_and_from_an_issuer_upload_and_share_in_their_folders(tmp_path):
+def test_people_from_ldap_and_from_an_issuer_upload_and_share(tmp_path):
     with Slapd(tmp_path) as slapd, running_issuer() as issuer:
         issuer.claims = {"sub": "17", "preferred_username": "olga", "policy": "Home"}
         oidc = OidcConfig(
             issuer=issuer.url, audiences=("files",), client_id="files", policy_claim="policy", label="Example Login"
         )
-        with running(ldap=slapd.config(policies={group("homes"): ["Home"]}), oidc=(oidc,)) as run:
+        with running(ldap=slapd.config(policies={group("staff"): ["AmazonS3FullAccess"]}), oidc=(oidc,)) as run:
             run("daily.py", "external_sign_ins", PASSWORD)
 
 

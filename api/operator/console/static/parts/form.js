@@ -42,7 +42,9 @@ function useDraft(element) {
     // Rendering at once, between the events `input` and `change`, would undo a click on a checkbox that follows a state.
     setTimeout(setEdits, 0, (number) => number + 1);
   };
-  return { isChanged, hasChanges, touch };
+  // A field's own handler may render the form before the event has reached the form, so this runs in the capture phase.
+  const keepInitial = () => { draft.isTouched = true; };
+  return { isChanged, hasChanges, touch, keepInitial };
 }
 
 // Shows the user where a submission has failed.
@@ -89,7 +91,7 @@ const saveOrUndo = ({ submit, isChanged, undo }) => isChanged && html`
 export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notice, onDone, closes, action = "Save", danger, disabled, buttons = saveOrUndo, children }) {
   const element = useRef();
   const { run, isBusy } = useAction();
-  const { isChanged, hasChanges, touch } = useDraft(element);
+  const { isChanged, hasChanges, touch, keepInitial } = useDraft(element);
   const [shown, setShown] = useState({ value: load ? undefined : null, round: 0 }); // a new round resets the fields
   const [failure, setFailure] = useState();
   const [isBlocked, setBlocked] = useState(false);
@@ -156,7 +158,7 @@ export function Form({ load, edited = (value) => value, onSubmit, fieldOf, notic
   `;
   const fields = (value) => html`<${Fragment} key=${shown.round}>${typeof children === "function" ? children(value) : children}<//>`;
   return html`
-    <form ref=${element} autocapitalize="off" onSubmit=${submitted} onInput=${typed} onChange=${() => touch(true)}
+    <form ref=${element} autocapitalize="off" onSubmit=${submitted} onInputCapture=${keepInitial} onInput=${typed} onChange=${() => touch(true)}
       onClick=${({ target }) => target.closest("[data-edits]") && typed()}>
       <${FormState.Provider} value=${{ element, failure, places, setBlocked }}>
         <${WhenLoaded} loaded=${{ ...loaded, data: shown.value, error: failure ? undefined : loaded.error }}>${fields}<//>
