@@ -396,7 +396,10 @@ def test_no_drive_has_free_space_for_the_mirror(site):
     drives = start(site)
     for drive in drives[1:]:
         drive.free_bytes = 0
-    site.put("small", 10)
+    # The zeros at the end of the mirror take the first writes.
+    assert any(site.http.s3("PUT", f"/files/{number}", bytes(4000)).status != 200 for number in range(100))
+    wait(lambda: site.http.s3("PUT", "/files/small", b"x").status == 507)
+    assert site.http.s3("DELETE", "/files/k").status == 204
     assert "full" in site.follow()
     for drive in drives:
         drive.free_bytes = TOTAL_BYTES // 2
@@ -421,8 +424,7 @@ def test_all_heals_soon_after_drives_were_full_for_long(layout):
 
 @repairs("mirrors", "is slow or hangs", "disk list")
 def test_the_drive_of_the_mirror_hangs(site):
-    for drive in start(site)[1:]:
-        drive.frozen_until = WORLD.now + 25
+    start(site, drives=2)[1].frozen_until = WORLD.now + 55  # the write continues alone after 30 s
     site.put("small", 10)
     assert "/disk" in site.follow()
 
