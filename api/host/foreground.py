@@ -328,11 +328,11 @@ def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, con
     if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
     notify(f"STATUS={' '.join(readiness.describe_not_ready_reasons(found).split()) if found else ''}")
-    if found is not None:
+    if found is not None and not (found.serves and is_standby(config.base)):
         print_message(readiness.describe_not_ready_reasons(found))
     elif is_standby(config.base):
         status = f"{_shortest_path_form(trilith_executable())} status --dir {shlex.quote(config.home)}"
-        print_message(f"This server is a standby, and serves no clients. To see its lag, run: {status}")
+        print_message(f"This server is a standby, and serves no clients. To see its state, run: {status}")
         return
     elif config.api:
         objects, operator = (

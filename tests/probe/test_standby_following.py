@@ -27,6 +27,7 @@ pytestmark = pytest.mark.simulated
 HOUR_S = 3600
 SEALED = {"x-amz-server-side-encryption": "AES256"}
 SHORT_LOG = {"journal_segment_bytes": 65_536, "journal_tail_bytes": 16_384, "log_bytes_max": 400_000}
+QUICK_GARBAGE = {"horizon_s": 40.0, "renew_s": 10.0}
 LOST = "a forced promotion has lost changes"
 
 
@@ -152,7 +153,7 @@ def test_a_secret_that_the_primary_cannot_decrypt_does_not_stall_the_first_copy(
 
 
 def test_a_full_standby_becomes_current_once_the_primary_has_deleted_the_cause(site):
-    first, second = start_pair(site)
+    first, second = start_pair(site, timings=QUICK_GARBAGE)
     first.run("user", "add", "leaver")
     bodies = {"kept": site.put("kept")}
     wait_until_caught_up(second)
@@ -191,9 +192,9 @@ def test_a_standby_with_space_for_one_set_of_files_follows_a_job_that_replaces_t
 
 
 def test_a_forced_promotion_lists_the_objects_that_a_full_standby_has_dropped(site):
-    first, second = start_pair(site)
+    first, second = start_pair(site, timings=QUICK_GARBAGE)
     bodies = {"kept": site.put("kept")}
-    site.put("old", MIB)
+    site.put("old", 3 * MIB)
     wait_until_caught_up(second)
     leave_space(second, 2 * MIB)
     site.put("large", 8 * MIB)
@@ -202,8 +203,9 @@ def test_a_forced_promotion_lists_the_objects_that_a_full_standby_has_dropped(si
     time.sleep(5)
     assert "StandbyIncomplete" in second.run("standby", "promote", "--yes", code=None)
     first.running.stop()
-    restart_after_power_cut(site, second)
-    wait(lambda: standby_facts(second).get("complete_until"))
+    second.running.stop()
+    site.launch(second)
+    second.running.wait_for("is a standby")
     assert re.search(r"1 object lacks content\n  files/old ", second.run("standby", "promote", "--force", "--yes"))
     assert_objects(second.http, bodies)
 
@@ -314,7 +316,7 @@ def test_a_received_revocation_is_a_problem_after_a_restart_and_a_forced_promoti
     time.sleep(5)
     first.running.stop()
     restart_after_power_cut(site, second)
-    wait(lambda: standby_facts(second).get("complete_until"))
+    second.running.wait_for("is a standby")
     assert "RemoveUser leaver" in second.run("standby", "promote", "--force", "--yes")
     assert "RemoveUser leaver, SetBucketSetting files policy" in lost_problem(second)
 

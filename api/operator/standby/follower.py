@@ -20,10 +20,9 @@ from pathlib import Path
 import trio
 
 from api.core.data.nodes import Nodes
-from api.core.data.space import disks_in_use, is_disk_down_too_long
 from api.operator.admin.action import Admin
 from api.operator.standby.backlog import LOG_BYTES_MAX, Backlog
-from api.operator.standby.content import StandbyContent, disk_deadline
+from api.operator.standby.content import StandbyContent
 from api.operator.standby.download import download_database
 from api.operator.standby.lag import AnsweredPoll, LagMeter, monotonic_s
 from api.operator.standby.link import PrimaryLink
@@ -31,7 +30,6 @@ from api.operator.standby.lost import select_access_changes
 from api.operator.standby.protocol import Enroll, Poll, Polled
 from api.operator.standby.replica import (
     ReplicaFiles,
-    files_without_row,
     last_entry_time_ms,
     needed_key_ids,
     page_of_chunks,
@@ -39,6 +37,7 @@ from api.operator.standby.replica import (
     referenced_chunks,
 )
 from api.operator.standby.space import SpaceReclaimer
+from api.operator.standby.upkeep import REPAIR_INTERVAL_S, ContentUpkeep
 from api.steward.host_sync.envelope import Recipient
 from cluster.backoff import Backoff
 from cluster.config import Config
@@ -80,11 +79,7 @@ RETRY = Backoff(0.5, 5.0)
 LOST_AFTER_S = 30.0
 """How long the primary must fail to read a chunk before the standby continues without it."""
 
-MISSING_MAX = 10_000
-"""The number of missing chunks that a standby remembers and retries. Another audit finds the others."""
-
-REPAIR_INTERVAL_S = SAVE_INTERVAL_S = 10.0
-_RETRIED_MAX = 32
+SAVE_INTERVAL_S = 10.0
 
 _SEEN_OFFSET = 1 << 60
 """Keeps the `seen` values of the replica's files above all revisions of the standby's own cluster, and of a drill."""
@@ -100,9 +95,10 @@ class Follower:
     ) -> None:
         self.link, self.record, self.files = link, record, ReplicaFiles(config)
         self.admin = Admin(config, meta, nodes)
-        self._meta, self._timings = meta, config.timings
+        self._timings = config.timings
         self._content = StandbyContent(self.admin, link, self.find_own_chunks, self._count_stored)
         self._space = SpaceReclaimer(self, self._content)
+        self._upkeep = ContentUpkeep(self, meta, self._content, self._space)
         self.progress, self._saved = self.files.read_progress(), b""
         self._saving = trio.Lock()
         self._store: Store | None = None
@@ -118,12 +114,12 @@ class Follower:
         self._answered = AnsweredPoll(0, -math.inf, 0)
         self._copy_bytes = self._stored_bytes = 0
         self._setup_index = math.inf  # the log index from which the database may need only the newest setup
-        self._changed_at = self._repaired_at = -math.inf
+        self._changed_at = -math.inf
         self._lost_since: float | None = None
         self.polled_at: float | None = None
         self._errors: dict[str, str] = {}
         has_current, has_next = ((one / DATA_FILE).exists() for one in (self.files.current, self.files.next))
-        self.is_copying = has_next or not has_current or self.progress.is_damaged
+        self.is_copying = has_next or self.files.download.exists() or not has_current or self.progress.is_damaged
         self._scope, self._stopped = trio.CancelScope(), trio.Event()
         with suppress(TrilithError, OSError), open_snapshot(self.files.current / DATA_FILE) as txn:
             stored = read_applied_index_row(rows := LmdbReader(txn))
@@ -364,7 +360,7 @@ class Follower:
             await in_thread(files.remove, files.next)
             await download_database(self.link, files.download, self._polled, self._record_download)
             await in_thread(files.download.rename, files.next)
-        await self._record_own_disks()
+        await self._upkeep.record_own_disks()
         is_filled = False
         with suppress(Corrupt):
             is_filled = await self._with_database(files.next, self._fill)
@@ -437,7 +433,7 @@ class Follower:
     async def _step(self, store: Store) -> bool:
         """Apply one batch, and do a little upkeep. Return False if the database cannot follow the primary any more."""
         backlog = self.backlog
-        await self._record_own_disks()
+        await self._upkeep.record_own_disks()
         if backlog.changes:
             self._changed_at = trio.current_time()
             record_drive_use()
@@ -449,12 +445,14 @@ class Follower:
             if not (preview.key_ids <= self._key_ids and await self._fetch(preview.chunks, renews=True)):
                 return False
             await self._commit(store, entries)
-            await self._delete_orphans(store, preview.dropped)
+            await self._upkeep.delete_orphans(store, preview.dropped)
         elif backlog.is_cut_off:
             return False
         await self._drop_old_setups(store)
-        await self._repair(store)
-        if not await self._audit(store, may_begin=is_awake) and not backlog.changes:
+        await self._upkeep.repair(store)
+        is_auditing = await self._upkeep.audit(store, may_begin=is_awake, has_changes=bool(backlog.changes))
+        self._stored_bytes = 0  # the chunks of the upkeep are not part of the lag
+        if not (is_auditing or backlog.changes):
             await self._wait_for_poll()
         return True
 
@@ -481,13 +479,8 @@ class Follower:
             if trio.current_time() < self._lost_since + LOST_AFTER_S:
                 raise Unavailable("NoGoodCopy", f"the primary cannot read the chunk {lost[0].hex()}")
         self._lost_since = None
-        await self._record_missing(lost)
+        await self._upkeep.record_missing(lost)
         return len(lost) == len(faults)
-
-    async def _record_missing(self, ids: Sequence[bytes]) -> None:
-        if ids:
-            self.progress.missing.update(ids[: MISSING_MAX - len(self.progress.missing)])
-            await self.save_progress()
 
     def _count_stored(self, size: int) -> None:
         self._stored_bytes += size
@@ -506,7 +499,7 @@ class Follower:
         async with self._saving:  # a process can open a database only once at a time
             return [] if self.progress.is_damaged else await in_thread(read_older_database)
 
-    # ---- upkeep
+    # ---- the saved progress
 
     async def save_progress(self) -> None:
         async with self._saving:
@@ -522,66 +515,6 @@ class Follower:
         needed, newest = await store.read(needed_key_ids), await in_thread(self.files.key_ids, setups[-1:])
         if self.progress.setups is setups and needed & self._key_ids <= newest:
             self.progress.setups, self._key_ids = setups[-1:], newest
-
-    async def _record_own_disks(self) -> None:
-        """Record the disks that have the content, and begin an audit if one was replaced or has been down for long."""
-        progress, now_ms = self.progress, self._meta.state_time_ms
-        disks = {
-            one.disk_id
-            for one in disks_in_use(await self.admin.nodes.space.read())
-            if not is_disk_down_too_long(one, now_ms, self._timings.absent_after_s)
-        }
-        if not disks >= progress.disk_ids:
-            progress.has_lost_disk, progress.row_cursor, progress.filled = True, b"", (b"", 0)
-        if disks != progress.disk_ids:
-            progress.disk_ids = disks
-            await self.save_progress()
-
-    async def _repair(self, store: Store) -> None:
-        """Fetch the missing chunks again, and those that the daemons' scrubs have found damaged."""
-        if trio.current_time() < self._repaired_at + REPAIR_INTERVAL_S:
-            return
-        nodes, progress, self._repaired_at = self.admin.nodes, self.progress, trio.current_time()
-        for node in nodes.responding_daemons():
-            if (status := nodes.last_status(node)) and (ids := [one.chunk_id for one in status.bad + status.missing]):
-                await self._record_missing([*await self._space.ensure(await store.read(referenced_chunks, ids))])
-                there = await node.has_chunks(ids, deadline=disk_deadline(self.admin))
-                await self._content.delete([one for one, has in zip(ids, there, strict=True) if not has], [node])
-        if missing := sorted(progress.missing):
-            first = int(self._repaired_at / REPAIR_INTERVAL_S) * _RETRIED_MAX % len(missing)
-            ids = (missing[first:] + missing[:first])[:_RETRIED_MAX]
-            progress.missing -= {*ids} - {*await self._space.ensure(await store.read(referenced_chunks, ids))}
-            if len(progress.missing) < len(missing) == MISSING_MAX:
-                progress.has_lost_disk, progress.row_cursor = True, b""
-        self._stored_bytes = 0
-        await self.save_progress()
-
-    async def _audit(self, store: Store, *, may_begin: bool) -> bool:
-        """Compare one page of the rows or the files with the other side. Return whether there was one."""
-        progress, began = self.progress, trio.current_time()
-        nodes = self.admin.nodes.responding_daemons()
-        if not progress.disk_ids <= {one.disk_id for one in nodes}:
-            return False
-        if progress.row_cursor is not None:
-            page = await store.read(page_of_chunks, progress.row_cursor)
-            await self._record_missing([*await self._space.ensure(page.chunks)])
-            progress.row_cursor, progress.file_cursor, self._stored_bytes = page.cursor, b"", 0
-            progress.has_lost_disk &= page.cursor is not None
-        elif progress.file_cursor is not None:
-            ids, following = await self._content.list_files(progress.file_cursor)
-            await self._delete_orphans(store, ids)
-            progress.file_cursor = following
-        elif may_begin and not 0 <= time.time() - progress.audited_s < self._timings.chunk_scrub_s:
-            progress.row_cursor, progress.audited_s = b"", time.time()
-        else:
-            return False
-        if not (progress.has_lost_disk or self.backlog.changes):
-            await trio.sleep(min(POLL_S, 4 * (trio.current_time() - began)))  # leaves the drives mostly idle
-        return True
-
-    async def _delete_orphans(self, store: Store, ids: Sequence[bytes]) -> None:
-        if ids and not await in_thread(self.files.has_running_drill):
-            await self._content.delete(await store.read(files_without_row, ids))
 
 
 def _read_history(rows: Reader, folder: Path) -> tuple[Landmark, ...]:

@@ -124,7 +124,10 @@ class StandbyCalls:
                 return [one in referenced for one in ids]
             case ReportLostChanges(changes, keys_hash):
                 request.notes.operation = "ReportLostChanges"
-                return await trio.to_thread.run_sync(add_lost_changes, self._config.base, changes, keys_hash)
+                try:
+                    return await trio.to_thread.run_sync(add_lost_changes, self._config.base, changes, keys_hash)
+                except OSError as error:
+                    raise Unavailable("NotStored", f"the primary cannot store the lost changes: {error}") from error
             case Fence(handover):
                 request.notes.operation = "FenceCluster"
                 return await self._fence(standby, handover)

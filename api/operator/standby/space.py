@@ -39,7 +39,7 @@ _log = get_logger("standby")
 
 
 class Replica(Protocol):
-    """The parts of the follower that `SpaceReclaimer` uses."""
+    """The parts of the follower that `SpaceReclaimer` and `ContentUpkeep` use."""
 
     admin: Admin
     link: PrimaryLink
