@@ -58,23 +58,21 @@ def compress_a_bucket(visitor: Visitor) -> None:
 
 
 def read_rewrite(visitor: Visitor) -> None:
-    """A rewrite that a disabled key blocks is shown with its progress and its cause, until the key is enabled."""
+    """A rewrite that fails because of a disabled key is shown with its cause, also in the list of buckets."""
     visitor.call("PUT", "rest/buckets/blocked")
-    visitor.call("PUT", "rest/buckets/blocked/objects/large", LARGE)
     visitor.call("POST", "operator/kms", '{"name": "paused"}')
     visitor.call("PUT", "rest/buckets/blocked/encryption", '{"mode": "SSE-KMS", "key": "paused"}')
+    visitor.call("PUT", "rest/buckets/blocked/objects/large", LARGE)
     visitor.call("PUT", "operator/kms/paused", '{"enabled": false}')
-    visitor.call("PUT", "rest/buckets/blocked/encryption/existing")
+    visitor.call("PUT", "rest/buckets/blocked/compression", '{"compress": true, "encrypted": true, "existing": true}')
     visitor.go("settings/blocked")
-    visitor.see("The rewrite is blocked: the key 'paused' is disabled")
+    visitor.see("1 failed, such as large: the key 'paused' is disabled")
     visitor.audit()
     visitor.go("buckets")
     visitor.audit()
-    visitor.press("blocked: rewrite blocked", "link")
-    bar = visitor.page.get_by_role("progressbar", name="1 version with 1.0 MiB left, 0 done")
-    bar.wait_for()
+    visitor.press("blocked: rewrite errors", "link")
+    visitor.see("Existing objects are being rewritten")
     visitor.call("PUT", "operator/kms/paused", '{"enabled": true}')
-    bar.wait_for(state="detached")
 
 
 def add_transition(visitor: Visitor) -> None:
