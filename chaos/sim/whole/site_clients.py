@@ -94,7 +94,7 @@ class _Written:
     may_be_deleted: bool = False
 
 
-class _ImpatientDialect(S3Dialect):
+class _ShortTimeoutDialect(S3Dialect):
     """Gives up a request soon, because one of the sites is often off."""
 
     @override
@@ -123,7 +123,7 @@ class SiteClients:
 
     def _new_load(self) -> ClientLoad:
         accesses = [one for site in self._sites for one in site.accesses()]
-        seed, dialect = self._rng.getrandbits(32), _ImpatientDialect
+        seed, dialect = self._rng.getrandbits(32), _ShortTimeoutDialect
         return ClientLoad(*accesses, clients=3, keys=2, seed=seed, bucket=_LOAD_BUCKET, large=False, dialect=dialect)
 
     def _watch_indexes(self) -> None:

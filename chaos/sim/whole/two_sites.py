@@ -332,14 +332,15 @@ class TwoSites:
         site, origins = self._standby, [f"--origin=http://{one.host.address}:9000" for one in self._primary.servers]
         if site.server.command:
             await site.stop()
-        if site.name in json.dumps((await self._primary.status()).get("standbys")):
+        if site.name in json.dumps(await self._primary.read_operator_api("/standbys")):
             await self._repeat(self._primary, "standby", "remove", site.name, done="no standby")
         words = (await self._repeat(self._primary, "standby", "add", site.name, *origins)).split()
         self._clients.forget_lag_claims()
         site.start(f"--standby={max(words, key=len)}", "--discard-newer")
 
     async def _standby_facts(self) -> dict[str, Any]:
-        return ((await self._standby.status()).get("standbys") or [{}])[0]
+        facts: list[dict[str, Any]] = (await self._standby.read_operator_api("/standbys")).get("standbys") or [{}]
+        return facts[0]
 
     async def _has_connected(self) -> bool:
         return bool((await self._standby_facts()).get("received_bytes"))
