@@ -12,7 +12,7 @@ import pytest
 
 from api.client.endpoint import ConnectionSettings
 from tests.clients.proxies import running_proxy
-from tests.driver import Http
+from tests.driver import Http, Site
 from tests.driver.commands import wait
 from tests.driver.standbys import assert_objects, wait_until_caught_up
 from tests.seeded import random_bytes
@@ -20,6 +20,12 @@ from tests.seeded import random_bytes
 pytestmark = [pytest.mark.clients, pytest.mark.real_starts]
 
 WRITERS = 4
+
+
+@pytest.fixture
+def site():
+    with Site() as made:
+        yield made
 
 
 class Writers:
