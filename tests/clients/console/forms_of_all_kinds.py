@@ -53,6 +53,16 @@ def back_closes_a_dialog(visitor, api):
     visitor.see("Page not found")
 
 
+def closing_a_panel_asks_once(visitor, api):
+    api("POST", "operator/users", {"name": "asked", "own_account": False})
+    visitor.go("users?show=asked")
+    visitor.field("Attach a policy").select_option(label="ClusterReadOnly")
+    with questions(visitor, accept=True) as asked:
+        visitor.finish("asked", "Close")
+    assert len(asked) == 1
+    assert api.iam("ListAttachedUserPolicies", UserName="asked")["AttachedPolicies"] in ("", [])
+
+
 def the_keyboard_only_chooses(visitor, api):
     page = visitor.page
     api("POST", "operator/users", {"name": "typed", "own_account": False})
@@ -232,6 +242,7 @@ def targets_admit_a_lost_server(visitor, api):
 
 CASES = [
     back_closes_a_dialog,
+    closing_a_panel_asks_once,
     the_keyboard_only_chooses,
     a_new_key_is_made_once,
     a_refusal_is_at_its_field,

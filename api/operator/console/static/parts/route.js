@@ -12,7 +12,15 @@ export function routeUrl(names, parameters = {}) {
   return `#/${names.map(encode).join("/")}${query}`;
 }
 
-export const navigate = (names, parameters) => { location.hash = routeUrl(names, parameters); };
+let requestedHash; // the address that `navigate` is going to
+
+// Goes to a page as the result of an action, such as closing a dialog. The action has already asked about any draft.
+export function navigate(names, parameters) {
+  const { hash } = new URL(routeUrl(names, parameters), location.href);
+  if (hash === location.hash) return;
+  requestedHash = hash;
+  location.hash = hash;
+}
 
 // Parses a URL fragment into { page, name, rest, query }. For `#/buckets/photos/2026/`, `name` is `photos` and `rest`
 // is `2026/`.
@@ -55,12 +63,14 @@ addEventListener("popstate", () => {
   // An entry without a position is new. A link to the current address replaces the current entry instead of adding one.
   if (!history.state) history.replaceState({ position: position + (location.hash === shownHash ? 0 : 1) }, "");
   const steps = history.state.position - position;
+  const isRequested = location.hash === requestedHash;
+  requestedHash = undefined;
   const handler = steps === -1 ? backHandlers.at(-1) : undefined;
   if (steps === 0) {
     const waiting = afterUndo;
     afterUndo = undefined;
     waiting?.();
-  } else if (handler || !mayDrop()) {
+  } else if (handler || !(isRequested || mayDrop())) {
     afterUndo = handler;
     history.go(-steps);
   } else {
