@@ -7,7 +7,7 @@ LAST_SEEDS = {
     "accepts old acknowledgements": 1,
     "acks without term": 16,
     "applies twice": 1,
-    "believes an outdated leaf": 26,
+    "believes an outdated leaf": 16,
     "believes the wall clock": 1,
     "blames others for its sync": 2,
     "bypasses compliance": 1,
