@@ -253,7 +253,7 @@ def _add_object_port(
     cursors = Cursors(cluster_key, root.secret_key.encode())
     key_updates = KeyReloader(config, name, keyring, sealer, cursors)
     accounts, has_acls = Accounts(meta, keyring.root), config.s3.new_buckets == "acls"
-    access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
+    access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls, config.s3.like_minio)
     signed = RestSignatureAuthenticator(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
     links = SharedLinks(operations, data.authorizer, keyring)
     jobs = Jobs(meta, access, keyring, ObjectKeys(data.keys), data.reader.readability)

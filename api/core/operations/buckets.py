@@ -103,7 +103,7 @@ class Buckets:
         self._meta = meta
         self._scheme = scheme
         self._coded = coded
-        self.like_minio = like_minio
+        self._like_minio = like_minio
         self.default_compression = Compression(plain=True) if compress else None
         self.default_encryption: BucketEncryption | None = None
         if key:
@@ -139,7 +139,7 @@ class Buckets:
         Raises Refused: InvalidBucketName; BucketAlreadyExists; InvalidArgument if the disks cannot support the default
         erasure coding.
         """
-        check_bucket_name(name, like_minio=self.like_minio)
+        check_bucket_name(name, like_minio=self._like_minio)
         self.check_name_not_reserved(name, call)
 
         async def create(scheme: Scheme) -> Bucket:
@@ -188,7 +188,7 @@ class Buckets:
     async def check_can_create(self, name: str, scheme: Scheme | None, call: Call) -> None:
         """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
         as `create`."""
-        check_bucket_name(name, like_minio=self.like_minio)
+        check_bucket_name(name, like_minio=self._like_minio)
         self.check_name_not_reserved(name, call)
         if scheme is None and self._coded not in ("", "auto"):
             await self.parse_erasure_coding(self._coded, call)

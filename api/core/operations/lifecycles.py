@@ -41,9 +41,11 @@ class Lifecycle(NamedTuple):
 
 
 class Lifecycles:
-    """Operations on lifecycle rules. `day_s` is the length of a day in the rules."""
+    """Operations on lifecycle rules. `day_s` is the length of a day in the rules. With `cleans_up_by_tag`, a rule
+    that removes uploads or delete markers may have a tag or a size, which S3 refuses."""
 
-    def __init__(self, meta: AccessMetadata, buckets: Buckets, day_s: float) -> None:
+    def __init__(self, meta: AccessMetadata, buckets: Buckets, day_s: float, *, cleans_up_by_tag: bool) -> None:
+        self._cleans_up_by_tag = cleans_up_by_tag
         self._meta = meta
         self._buckets = buckets
         self._cache = stored.RulesCache(day_s)
@@ -61,7 +63,7 @@ class Lifecycles:
         If `replaces` is not None, the current rules must have that revision; 0 means that there must be no rules.
         Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, RulesChanged).
         """
-        if new is not None and not self._buckets.like_minio:
+        if new is not None and not self._cleans_up_by_tag:
             refuse_rules_of_minio(new)
         current = (await self._buckets.find(bucket, call)).bucket.lifecycle
         if new is None and not current and not replaces:  # nothing to remove

@@ -84,7 +84,7 @@ class Operations:
             reads,
             Listing(meta, clock, reader.readability),
             Quotas(meta, buckets),
-            Lifecycles(meta, buckets, day_s),
+            Lifecycles(meta, buckets, day_s, cleans_up_by_tag=like_minio),
             Replications(meta, buckets, check_route),
             Feeds(meta, limits, clock, commit_s),
             Rewrites(meta, buckets, keys, authorizer, clock),

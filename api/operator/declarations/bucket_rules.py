@@ -42,7 +42,8 @@ def _s3_filter(prefix: str, tags: dict[str, str], **sizes: int) -> Fields:
 
 
 def _lifecycle_operations(site: TargetCluster) -> Lifecycles:
-    return Lifecycles(site.meta, site.buckets, site.config.timings.lifecycle_day_s)
+    # A file that was exported from any cluster must apply.
+    return Lifecycles(site.meta, site.buckets, site.config.timings.lifecycle_day_s, cleans_up_by_tag=True)
 
 
 async def _read_lifecycle(site: TargetCluster, name: str) -> Fields:

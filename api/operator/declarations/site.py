@@ -56,15 +56,7 @@ class TargetCluster:
     def buckets(self) -> Buckets:
         config = self.config
         key, scheme = config.s3.new_bucket_encryption, Replicated(config.copies)
-        return Buckets(
-            self.meta,
-            scheme,
-            trio.current_time,
-            key,
-            config.coded,
-            compress=config.compress,
-            like_minio=config.s3.like_minio,
-        )
+        return Buckets(self.meta, scheme, trio.current_time, key, config.coded, compress=config.compress)
 
     def new_call(self, account: str = "") -> Call:
         """Return the context for one operation, with a new deadline. `account` owns what the operation creates."""

@@ -73,12 +73,13 @@ UTF-32."""
 @dataclass(frozen=True, slots=True)
 class BucketAccess:
     """Operations on the access rules of a bucket. With `new_with_acls`, new buckets accept ACLs, including public
-    ACLs."""
+    ACLs. With `adapts_minio_policies`, a policy may have the forms that only MinIO accepts."""
 
     buckets: Buckets
     authorizer: Authorizer
     accounts: Accounts
     new_with_acls: bool = False
+    adapts_minio_policies: bool = False
 
     def initial_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
         """Return the access settings of a new bucket that differ from the defaults. `ownership` is the object ownership
@@ -114,7 +115,7 @@ class BucketAccess:
         if_match: tuple[str, ...] | None = None,
     ) -> None:
         """Replace a bucket's policy. Raises the errors of `check_policy` and of `Buckets.set_setting`."""
-        if self.buckets.like_minio:
+        if self.adapts_minio_policies:
             if (adapted := adapt_minio_policy_to_s3(document, bucket)) is None:
                 await self.delete_policy(bucket, call, if_match)
                 return

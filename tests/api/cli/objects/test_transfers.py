@@ -13,7 +13,7 @@ from api.client.progress import ProgressMeter
 from cluster.errors import Refused, Unavailable
 from tests.api.cli.served import commands
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 def transfers(jobs, skipped):
@@ -21,7 +21,7 @@ def transfers(jobs, skipped):
 
 
 def test_transfers_run_at_once_and_are_recorded_in_order():
-    together, skipped, recorded = threading.Barrier(4, timeout=PATIENCE_S), SkippedObjects(), []
+    together, skipped, recorded = threading.Barrier(4, timeout=TIMEOUT_S), SkippedObjects(), []
 
     def step(number):
         def run(client, _meter):
@@ -47,7 +47,7 @@ def test_a_general_failure_stops_all_transfers_and_records_those_that_succeeded(
     has_succeeded, recorded = threading.Event(), []
 
     def fail(*_):
-        assert has_succeeded.wait(PATIENCE_S)
+        assert has_succeeded.wait(TIMEOUT_S)
         raise error
 
     def endless(_client, meter):
