@@ -3,7 +3,6 @@
 import re
 
 from browser import Visitor
-from overview import JARGON
 from playwright.sync_api import Locator, expect
 
 LONG_MS = 400_000
@@ -95,7 +94,6 @@ def read_hosts(visitor: Visitor, states: dict[str, str]) -> str:
         expect(badge).to_have_text(state, timeout=LONG_MS)
     visitor.audit()
     visitor.check_width()
-    assert not JARGON.search(visitor.page.locator(".hosts").inner_text())
     return visitor.page.locator("main").inner_text()
 
 

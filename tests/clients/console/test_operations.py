@@ -195,6 +195,7 @@ def test_each_of_three_hosts_has_the_console_and_it_shows_a_standby_and_a_lost_h
     site.servers.append(standby := site.new_server())
     add_standby(site, first, standby, name="nas2")
     with steered_browser(site) as browser:
+        browser("read", "overview", "Without losing data or stopping")
         assert "Any one host" in browser("read_hosts", {one.address: "up" for one in (first, second, third)})
         browser("call", "PUT", "rest/buckets/files/objects/note", "from the console")
         assert third.http.s3("GET", "/files/note").body == b"from the console"
@@ -208,7 +209,7 @@ def test_each_of_three_hosts_has_the_console_and_it_shows_a_standby_and_a_lost_h
         browser("sign_in", console_url(second), *site.key)
         shown = browser("read_hosts", {second.address: "up", third.address: "down"})
         assert f"The host {third.address} is down" in shown
-        assert "Any one host" not in shown
+        assert "Less than usual" in shown
         browser("read", "logs", f"Logs are missing from {third.address}")
         browser("call", "PUT", "rest/buckets/files/objects/note", "without the third host")
         assert first.http.s3("GET", "/files/note").body == b"without the third host"
