@@ -148,8 +148,11 @@ def test_slow_work_shows_its_progress_and_a_reader_gets_no_buttons(site):
         assert "get its share back" in browser("read_plan", "Keep chunk-4")
         browser("change_disk", "Keep chunk-4", "Stop draining")
         assert {one["state"] for one in site.operator("GET", "/disks").json["disks"]} == {"active"}
-        site.run("bucket", "set", "files", "--copies=4")
-        browser("watch_rewrite", "files")
+        site.run("bucket", "add", "films", "--copies=3")
+        for number in range(4):
+            site.put(f"k{number}", 2 * MIB, "films")
+        assert site.http("PUT", "/buckets/films/copies", b'{"coded": "2+1"}').status < 300
+        browser("watch_rewrite", "films")
 
         site.run("backup", "add", site.new_drive("saved").folder, "--every=1d")
         key = json.loads(site.run("user", "add", "ann", "--no-permissions", "--json").stdout)
