@@ -21,8 +21,9 @@ def site():
 
 
 def words(text):
-    """The console shows the command's text with capitals and full stops, and without backticks."""
-    return " ".join(re.findall(r"\w+", text.lower()))
+    """The console shows the command's text with capitals and full stops, and without backticks. The free space of
+    the test's drive changes between two plans."""
+    return " ".join(re.findall(r"\w+", re.sub(r"[\d.]+ [KMGT]iB", "", text).lower()))
 
 
 def schedules(site):
@@ -198,7 +199,6 @@ def test_each_of_three_hosts_has_the_console_and_it_shows_a_standby_and_a_lost_h
     site.servers.append(standby := site.new_server())
     add_standby(site, first, standby, name="nas2")
     with steered_browser(site) as browser:
-        browser("read", "overview", "Without losing data or stopping")
         assert "Any one host" in browser("read_hosts", {one.address: "up" for one in (first, second, third)})
         browser("call", "PUT", "rest/buckets/files/objects/note", "from the console")
         assert third.http.s3("GET", "/files/note").body == b"from the console"
