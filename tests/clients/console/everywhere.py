@@ -52,7 +52,7 @@ PLACES = (
 )
 
 CONTROLS = "a[href], button, input, select, textarea, summary"
-NOT_PRESSED = re.compile(r"Sign out|Close|Cancel|Upload.*|Download .*|Previous|Next|Copy|Run a check")
+NOT_PRESSED = re.compile(r"Sign out|Close.*|Cancel|Upload.*|Download .*|Previous|Next|Copy|Run a check")
 """The buttons that leave the page or the dialog, or open a window of the browser."""
 
 FOCUS = """() => {
