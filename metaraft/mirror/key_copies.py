@@ -68,7 +68,8 @@ class KeyCopyKeeper:
 
     def __init__(self, host: MirrorHost) -> None:
         self._host = host
-        self._key, self._version = _KeyFile(), None
+        self._key = _KeyFile()
+        self._version: object = None
         self._plan: _Plan | None = None
         self._stored: dict[MirrorDrive, tuple[_Plan, str]] = {}
 
@@ -153,8 +154,9 @@ def _copy_file(disk: Path, cluster_id: str) -> Path:
 def _read_key_file(config: Config) -> _KeyFile:
     with suppress(OSError, ValueError):
         content = (file := config.path(config.identity.cluster_key)).read_bytes()
-        if wrapping_key_id(content) or ClusterKeys.decode(content.decode("utf-8-sig")):
-            return _KeyFile(content, device_id_of(file.resolve().parent))
+        if not wrapping_key_id(content):
+            ClusterKeys.decode(content.decode("utf-8-sig"))  # only checks that the file is intact
+        return _KeyFile(content, device_id_of(file.resolve().parent))
     return _KeyFile()
 
 

@@ -81,7 +81,7 @@ class ChangeLister:
                     self._given_up[command.name] = max(command.handover, self._given_up.get(command.name, 0))
                 elif isinstance(command, standbys.RemoveStandby) and command.unfences:
                     self._is_fenced = False
-                elif not (self._is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or getattr(command, "epoch", 0)):
+                elif not (self._is_fenced or isinstance(command, _BACKGROUND_COMMANDS) or _has_epoch(command)):
                     yield Change(entry.index, _describe(command), affects_access(command))
 
 
@@ -92,6 +92,10 @@ def affects_access(command: object) -> bool:
     if type(command).__module__ == iam.__name__:
         return not isinstance(command, iam.ReportKeyUse)
     return isinstance(command, _ACCESS_COMMANDS)
+
+
+def _has_epoch(command: object) -> bool:
+    return bool(getattr(command, "epoch", 0))
 
 
 def _describe(command: object) -> str:

@@ -29,7 +29,7 @@ async def _find_key_use(meta: Metadata, check: Check, call: Call) -> NamedKeyUse
     name = check.bucket, check.key
     if check.action in ("s3:GetObject", "s3:GetObjectVersion"):
         version = (await call.read(meta, GetObject(*name, with_holders=False))).version
-        if version is not None and (stored := version.encryption) is not None and stored.key.name:
+        if (stored := version.encryption) is not None and stored.key.name:
             arn = encryption_context_arn(name, bucket_key=stored.bucket_key)
             return NamedKeyUse("kms:Decrypt", stored.key.name, stored.context, arn, stored.key)
     elif check.action == "s3:PutObject":

@@ -94,7 +94,7 @@ async def store_chunk_files(
         raise Unavailable(
             "TooFewDisks",
             f"no disk can store a restored chunk ({reason}); add a disk or a host, and run the command again",
-            detail={"reason": reason, "is_full": is_full},
+            detail={"reason": reason, "is_full": "true" * is_full},
         )
     acks = (tuple(Ack(disk_id, space.revision) for disk_id in disks) for disks in holders)
     return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]

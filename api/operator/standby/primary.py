@@ -119,15 +119,16 @@ class StandbyCalls:
             case FetchChunks(chunks):
                 return await self._fetch_chunks(chunks)
             case FindReferenced(ids):
-                chunks = await find_chunks_by_id(self._meta, ids)
-                referenced = {one.chunk_id for chunk in chunks for one in (chunk, *chunk.files)}
+                listed = await find_chunks_by_id(self._meta, ids)
+                referenced = {one.chunk_id for chunk in listed for one in (chunk, *chunk.files)}
                 return [one in referenced for one in ids]
             case ReportLostChanges(changes, keys_hash):
                 request.notes.operation = "ReportLostChanges"
                 try:
-                    return await trio.to_thread.run_sync(add_lost_changes, self._config.base, changes, keys_hash)
+                    await trio.to_thread.run_sync(add_lost_changes, self._config.base, changes, keys_hash)
                 except OSError as error:
                     raise Unavailable("NotStored", f"the primary cannot store the lost changes: {error}") from error
+                return None
             case Fence(handover):
                 request.notes.operation = "FenceCluster"
                 return await self._fence(standby, handover)

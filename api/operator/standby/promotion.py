@@ -233,7 +233,7 @@ class RunningStandby:
     def _describe(self, *, is_done: bool) -> Promotion:
         follower, report = self._follower, self._follower.report()
         others = (one for one in ChangeLister().list(follower.backlog.entries) if not one.affects_access)
-        changes = [one.text for one in (*follower.progress.unapplied, *others)]
+        changes = [one.text for one in follower.progress.unapplied] + [one.text for one in others]
         return Promotion(
             is_done=is_done,
             complete_until=iso_time_in_seconds(report.complete_ms),

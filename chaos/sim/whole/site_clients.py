@@ -69,7 +69,7 @@ class Site:
     async def run(self, *words: object, has_dir: bool = True) -> tuple[int, str]:
         """Run `trilith WORDS` on the first host, and return its exit code and output."""
         options = [f"--dir={self.server.folder}"] * has_dir
-        code, output = await trio.to_thread.run_sync(self.server.run_command, *words, *options)
+        code, output = await trio.to_thread.run_sync(self.server.run_command, *[*words, *options])
         return code, output.decode()
 
     async def serves(self) -> bool:

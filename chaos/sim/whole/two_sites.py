@@ -102,8 +102,8 @@ class TwoSites:
         links = threading.Thread(target=self._disturb_link, args=(WORLD.now + seconds,))
         links.start()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(trio.to_thread.run_sync, faults.inject, seconds)
-            nursery.start_soon(trio.to_thread.run_sync, links.join)
+            nursery.start_soon(lambda: trio.to_thread.run_sync(faults.inject, seconds))
+            nursery.start_soon(lambda: trio.to_thread.run_sync(links.join))
             yield
 
     def _disturb_link(self, until: float) -> None:
