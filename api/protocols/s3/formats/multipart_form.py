@@ -277,6 +277,8 @@ def _decode_filename(parameters: dict[str, str]) -> str:
 
 
 def _decode_extended_parameter(pieces: list[tuple[str, str]]) -> str:
+    # A client may leave characters unescaped. In an escaped piece, `decode_params` expects one character for each byte.
+    pieces = [(name, value.encode().decode("latin-1") if name.endswith("*") else value) for name, value in pieces]
     match decode_params([("form-data", ""), *pieces])[1:]:
         case [("filename", (charset, _, text))]:
             return unquote(text).encode("latin-1").decode(charset or "utf-8")

@@ -322,6 +322,7 @@ def form_with_file(parameters):
         ("filename*=UTF-8'de'M%C3%A4rz.pdf; filename=M_rz.pdf", "März.pdf"),
         ("filename*=\"iso-8859-1''M%E4rz.pdf\"", "März.pdf"),
         ("filename*1=z.pdf; filename*0*=utf-8''M%C3%A4r", "März.pdf"),
+        ("filename=other.pdf; filename*=utf-8''März%20日本.pdf", "März 日本.pdf"),
         ("filename*0=long; filename*1=er.pdf", "longer.pdf"),
         ("filename*=utf-8''..%2F%5Ca%22%5C%3Cb%3E", "<b>"),
         ("filename*=utf-8''; filename=a.txt", "a.txt"),
