@@ -44,6 +44,8 @@ def test_arguments_input_and_exit_code_pass_unchanged(mc):
     [
         ("-C folder policy set download own/a", "anonymous set download own/a"),
         ("--insecure policy none own/a", "anonymous --insecure set none own/a"),
+        ("--quiet config host rm own", "alias rm --quiet own"),
+        ("config host list", "alias list"),
         ("admin policy add own name file", "admin policy create own name file"),
         (
             "admin policy set own kept,new user=app",
