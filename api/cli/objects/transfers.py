@@ -3,12 +3,13 @@
 * Each thread has its own connection. A large file is transferred in the calling thread, where Ctrl-C reaches it.
 * Results and failures are recorded in the calling thread, in the order in which the transfers were submitted.
 * A failure that affects only one file does not stop the others. Any other failure, and Ctrl-C, stops all of them.
+* If the server keeps throttling a transfer, half as many run at once from then on, and that transfer starts again.
 """
 
 import threading
 from collections import deque
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple, Self, override
 lazy from concurrent.futures import Future, ThreadPoolExecutor, wait
 
@@ -19,6 +20,7 @@ from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.multipart import LARGE_BYTES
 from api.client.progress import ProgressMeter
+from cluster.errors import Unavailable
 
 JOBS = 16
 """The default number of files that are transferred at once."""
@@ -57,6 +59,7 @@ class Transfers:
         self._submitted: deque[_Submitted] = deque()
         self._clients: dict[int, Client] = {}
         self._stopping = threading.Event()
+        self._limit = _ConcurrencyLimit(self._jobs)
 
     def __enter__(self) -> Self:
         return self
@@ -95,7 +98,15 @@ class Transfers:
             client = self._clients[threading.get_ident()] = Client(self._access, pause=self._pause)
         meter = _ShareOfProgress(self._progress, self._stopping)
         try:
-            return step(client, meter)
+            while True:
+                with self._limit.take_turn() as limit:
+                    meter.start("", size)
+                    try:
+                        return step(client, meter)
+                    except Unavailable as error:
+                        if error.code != "SlowDown" or limit == 1 or size > LARGE_BYTES:
+                            raise
+                        self._limit.lower_to(limit // 2)
         except OSError:
             client.close()  # a response may be partly read
             raise
@@ -126,6 +137,31 @@ class Transfers:
         for _, future, record in self._submitted:
             if not future.cancelled() and future.exception() is None:
                 record(future.result())
+
+
+class _ConcurrencyLimit:
+    """Limits the number of transfers that run at once. Unlike that of a semaphore, the limit can be lowered."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit, self._running, self._changed = limit, 0, threading.Condition()
+
+    @contextmanager
+    def take_turn(self) -> Iterator[int]:
+        """Wait until another transfer may run, and yield the limit under which it starts."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._running < self._limit)
+            self._running, limit = self._running + 1, self._limit
+        try:
+            yield limit
+        finally:
+            with self._changed:
+                self._running -= 1
+                self._changed.notify()
+
+    def lower_to(self, limit: int) -> None:
+        """Lower the limit, unless it is already lower. Running transfers continue."""
+        with self._changed:
+            self._limit = min(self._limit, limit)
 
 
 class _ShareOfProgress(ProgressMeter):

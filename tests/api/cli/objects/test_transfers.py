@@ -61,6 +61,34 @@ def test_a_general_failure_stops_all_transfers_and_records_those_that_succeeded(
     assert recorded == ["done"]
 
 
+def test_throttled_transfers_start_again_with_fewer_at_once():
+    together, attempts, recorded = threading.Barrier(4, timeout=TIMEOUT_S), [], []
+
+    def step(*_):
+        attempts.append(None)
+        if len(attempts) <= 4:
+            together.wait()
+            raise Unavailable("SlowDown", "rate limit")
+        return "done"
+
+    with transfers(4, SkippedObjects()) as running:
+        for _ in range(6):
+            running.submit("file", 1, step, recorded.append)
+    assert recorded == ["done"] * 6
+
+
+def test_a_transfer_that_is_throttled_even_alone_stops_the_command():
+    attempts = []
+
+    def step(*_):
+        attempts.append(None)
+        raise Unavailable("SlowDown", "rate limit")
+
+    with pytest.raises(Unavailable), transfers(4, SkippedObjects()) as running:
+        running.submit("file", 1, step, print)
+    assert len(attempts) == 3  # with limits of 4, 2 and 1
+
+
 async def test_commands_continue_after_a_file_and_name_it(tmp_path, monkeypatch):
     def refuse_b(function, position):
         def call(*arguments):
