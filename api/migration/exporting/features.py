@@ -22,7 +22,7 @@ from api.migration.importing.listing import list_objects
 from api.migration.importing.settings import Versioning, get_versioning
 from api.steward.replication import feature_trials
 from api.steward.replication.target import RemoteTarget
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
@@ -82,12 +82,19 @@ class TargetFeatures:
             yield
             return
         with self._name_locks[hash(normalize("NFC", key)) % _NAME_LOCKS]:
-            with suppress_refused("Http404", "NoSuchKey"):
-                for form in (forms[0], key):
-                    target.call_for_headers("HEAD", s3_path(self._bucket, form))
-                if all(one.key != key for one in islice(list_objects(target, self._bucket, key), 1)):
-                    raise feature_trials.merged_keys_error()
+            serves_both = self._serves_name(target, forms[0]) and self._serves_name(target, key)
+            if serves_both and all(one.key != key for one in islice(list_objects(target, self._bucket, key), 1)):
+                raise feature_trials.merged_keys_error()
             yield
+
+    def _serves_name(self, target: S3Client, key: str) -> bool:
+        try:
+            target.call_for_headers("HEAD", s3_path(self._bucket, key))
+        except Refused as error:
+            if not feature_trials.is_name_unusable(error):
+                raise
+            return False
+        return True
 
     def stores_keys_as_files(self, target: S3Client) -> bool:
         """Return whether an unknown store maps keys to files, as SeaweedFS does. Such a store merges slashes."""

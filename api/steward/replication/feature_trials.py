@@ -89,6 +89,15 @@ def other_unicode_forms(key: str) -> list[str]:
     return sorted({unicodedata.normalize("NFC", key), unicodedata.normalize("NFD", key)} - {key})
 
 
+def is_name_unusable(error: Refused) -> bool:
+    """Return whether the error of a HEAD shows that the target serves no object under another form of a key.
+
+    A decomposed name can be three times as long, and so exceed the target's limit. It may also lie outside the prefix
+    to which the access key is restricted.
+    """
+    return http_status_of(error) in ("400", "403", "404")
+
+
 def merged_keys_error() -> Refused:
     """Return the error for a key whose copy would overwrite that of the same name in another Unicode form."""
     return Refused(

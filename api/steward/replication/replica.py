@@ -19,7 +19,7 @@ from api.protocols.s3.formats.originals import REVISION
 from api.protocols.s3.formats.replication import REPLICA, maybe_parse_version_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
 from api.steward.replication.description import ORIGIN_METADATA_HEADER, origin_header_fits
-from api.steward.replication.feature_trials import other_unicode_forms
+from api.steward.replication.feature_trials import is_name_unusable, other_unicode_forms
 from api.steward.replication.source import SourceCluster
 from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
@@ -187,7 +187,12 @@ class Replica:
         forms = [] if self._remote.is_trilith else other_unicode_forms(self.key)
         is_merged = False
         for key in forms:
-            shown = await Replica(self._cluster, self._remote, self.delivery.link, key, self.found).head()
+            try:
+                shown = await Replica(self._cluster, self._remote, self.delivery.link, key, self.found).head()
+            except Refused as error:
+                if not is_name_unusable(error):
+                    raise
+                continue
             if shown is None or any(shown[name] != current[name] for name in _IDENTIFYING_HEADERS):
                 continue
             is_merged, found = True, await self._cluster.find_version(self.found.bucket.name, key)

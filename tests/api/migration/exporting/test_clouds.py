@@ -290,6 +290,16 @@ def test_a_key_never_overwrites_the_same_name_in_another_unicode_form(here, ther
         assert export(here, target, code=8)["sent"] == 1
 
 
+@blocking
+def test_a_key_is_sent_although_its_other_unicode_form_is_too_long(here, there):
+    key = "\ud55c" * 120  # 360 bytes, and 1,080 if decomposed
+    put(here, "/box")
+    put(here, f"/box/{key}", b"1")
+    with proxy(there) as target:
+        export(here, target)
+    assert stored(there) == {(key, b"1")}
+
+
 @pytest.mark.parametrize("knows_missing_buckets", [False, True])
 @blocking
 def test_a_bucket_is_created_in_the_region_that_the_target_names(here, there, knows_missing_buckets):

@@ -307,3 +307,22 @@ async def test_a_key_never_overwrites_the_replica_of_another_unicode_form():
         await near.ok("DELETE", f"/data/{DECOMPOSED}")
         await near.caught_up()
         assert (await store.far.ok("GET", f"/data/{COMPOSED}")).body == b"second"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("status", "error"), [(400, "KeyTooLongError"), (403, "AccessDenied")])
+async def test_a_key_is_replicated_although_the_target_refuses_its_other_unicode_form(status, error):
+    async def refuses_decomposed(request, _far):
+        if request.path == f"/data/{DECOMPOSED}":
+            raise Refusal(status, error, "not this name")
+
+    async with mock_store(refuses_decomposed) as store, site() as near:
+        await near.add_target(store)
+        await near.replicate()
+        for body in (b"first", b"second"):
+            await near.ok("PUT", f"/data/{COMPOSED}", body)
+            await near.caught_up()
+        assert (await store.far.ok("GET", f"/data/{COMPOSED}")).body == b"second"
+        await near.ok("DELETE", f"/data/{COMPOSED}")
+        await near.caught_up()
+        assert code(await store.far.s3("GET", f"/data/{COMPOSED}")) == "NoSuchKey"
