@@ -29,7 +29,8 @@ services:
     command:
       - |
         wait-for-port --host=store --state=inuse --timeout=600 9000
-        mc --insecure --config-dir /etc/minio/mc/ alias set own http://store:9000 shop long-secret
+        mc() { command mc --insecure --config-dir /etc/minio/mc/ "$$@"; }
+        mc alias set own http://store:9000 shop long-secret
         mc mb --ignore-existing own/as-in-a-chart
         mc policy download own/as-in-a-chart
         echo seed | mc pipe own/as-in-a-chart/seed
