@@ -110,7 +110,7 @@ def share_a_folder(app, guest):
     app.see("The link was revoked")
     guest.goto(ended)
     assert (guest.title(), status(kept)) == ("This link does not work", 200)
-    app.page.get_by_text("Until").wait_for(state="detached")
+    app.page.locator(".versions").get_by_text("Until").wait_for(state="detached")
     revoke(app)
     app.page.get_by_role("heading", name="Links").wait_for(state="detached")
     app.finish("Share photos/2026/", "Close")
