@@ -3,7 +3,7 @@
 The rule applies to a member whose drive has a majority of the voters, from its first mirror on another drive on.
 
 * While that mirror is damaged, is moving to another drive or has no space, the member accepts only deletes and the
-  commands that manage disks and hosts. The operator needs these to get a mirror again.
+  commands that manage disks, hosts and fences. The operator needs these to get a mirror again.
 * A drive that has failed is not a second drive. If no other drive works, the member continues alone, except on a
   server with two drives (`metaraft.mirror.pair`).
 """
@@ -53,14 +53,16 @@ _DISKS_AND_HOSTS = (
         disks.RenameZone,
     ),
     *(chunks.AddHolders, chunks.DropHolder, chunks.ConvertChunks, buckets.SetScheme, classes.SetClassDisks),
-    *(node_keys.SetHostState, node_keys.SetRegistry, node_keys.SetSharedFiles, standbys.FenceCluster),
+    *(node_keys.SetHostState, node_keys.SetRegistry, node_keys.SetSharedFiles),
 )
+# A fenced cluster refuses deletes. So whatever ends a fence must pass too, or else nothing could free the space.
+_FENCES = (standbys.FenceCluster, standbys.LiftFence, standbys.RemoveStandby)
 _BOOKKEEPING = (
     *(steward.AcquireLease, steward.RenewShare, steward.Touch, steward.ReserveRateLimitTime, steward.RaiseLevel),
     *(steward.ReportRepair, steward.ReportSlices, steward.RecordUnderReplicated, steward.ResumeCluster),
     *(backups.StartBackup, backups.ReportBackup, edges.ReportEdge, standbys.ReportStandby),
 )
-_ALLOWED_TAGS = frozenset(one.__struct_config__.tag for one in (*_DELETES, *_DISKS_AND_HOSTS, *_BOOKKEEPING))
+_ALLOWED_TAGS = frozenset(one.__struct_config__.tag for one in (*_DELETES, *_DISKS_AND_HOSTS, *_FENCES, *_BOOKKEEPING))
 
 
 class SecondDriveRule:

@@ -12,6 +12,7 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.mirror import builder, drive, synchronous
 from metaraft.mirror.reader import find_mirrors
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.standbys import AddStandby, FenceCluster, LiftFence, RemoveStandby
 from metaraft.protocol.model import Replicated
 from tests.metaraft.mirror.drives import Drives
 from tests.metaraft.mirror.hosts import host_with
@@ -98,6 +99,20 @@ async def test_with_a_full_mirror_only_deletes_and_changes_of_disks_pass(drives)
         await host.status(lambda one: not one.refuses_changes)
         await create(host, "third")
         assert is_mirrored("third", host.disk(1))
+
+
+@pytest.mark.parametrize("ending", [LiftFence("second", 1), RemoveStandby("second", unfences=True)])
+async def test_a_fence_that_was_set_with_a_full_mirror_can_be_ended(drives, ending):
+    async with host_with(1) as host:
+        await host.mirrored()
+        await create(host, "first")
+        await host.commit(AddStandby("second", b"secret"))
+        drives.faults["chunk-1"] = FULL
+        with pytest.raises(OutcomeUnknown):
+            await create(host, "second")
+        await host.commit(FenceCluster("second", handover=1))
+        await host.commit(ending)
+        await host.commit(DeleteBucket("first"))
 
 
 @pytest.mark.slow
