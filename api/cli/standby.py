@@ -1,5 +1,6 @@
 """`trilith standby`: manages the standbys of a primary, and tests and promotes a standby."""
 
+import os
 import shlex
 import sys
 import time
@@ -51,6 +52,7 @@ lazy from api.operator.admin.check.text import object_display_name
 lazy from api.operator.admin.schema import CheckRequest
 
 _UNFENCED_WARNING = "warning: the old primary is not fenced, and serves clients if it runs; stop it if you can"
+_TWO_WRITERS = "if a standby was promoted, both sites will accept writes, and those at this site will be lost"
 RESTART_TIMEOUT_S = 300.0
 _STOPPED_S = 20.0
 """How long no process may hold the server's folder before it counts as stopped."""
@@ -131,20 +133,25 @@ def change(name: str, bandwidth: int, cluster: SelectedCluster, as_json: bool) -
 @click.option(
     "--force", is_flag=True, help="Serve clients again, although this standby has begun to replace the cluster."
 )
+@yes_option
 @uses_operator_port
-def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> None:
+def remove(name: str, force: bool, yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove a standby, and revoke its credential.
 
     The standby keeps the data and the keys that it has.
     """
+    operator, role = cluster.operator(), ""
+    with suppress(TrilithError):  # a revocation must not depend on the status, or on the permission to read it
+        role = decode(operator.call("GET", "/status"), StatusFacts).role
+    if role == "waiting" or (force and role == "replaced"):
+        print_message(f"warning: this site may then serve again; {_TWO_WRITERS}")
+        if not yes and os.isatty(0) and os.isatty(2):
+            confirm()
     try:
-        cluster.operator().call(
-            "DELETE", f"/standbys/{quote(name, safe='')}", query={"unfence": "true"} if force else {}
-        ).body()
+        operator.call("DELETE", f"/standbys/{quote(name, safe='')}", query={"unfence": "true"} if force else {}).body()
     except Refused as error:
-        error.message += "; if it serves no clients, --force lets this cluster serve again" * (
-            error.code == "StandbyPromoted"
-        )
+        if error.code == "StandbyPromoted":
+            error.message += "; only if that standby is lost for good, use --force to let this cluster serve again"
         raise
     print_json({"removed": name}) if as_json else print_message(escape_for_terminal(f"removed the standby {name}"))
 
@@ -159,11 +166,12 @@ def skip(yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
     ends that wait until the next start. The standbys stay registered.
     """
     operator = cluster.operator()
-    is_waiting = decode(operator.call("GET", "/status"), StatusFacts).role == "waiting"
+    facts = decode(operator.call("GET", "/status"), StatusFacts)
+    is_waiting = facts.role == "waiting" or "standbys" in facts.unknown
     if is_waiting and not yes:
-        print_message("if a standby was promoted, both sites will accept writes, and those at this site will be lost")
+        print_message(_TWO_WRITERS)
         confirm()
-    if is_waiting or yes:
+    if yes or is_waiting or facts.role != "primary":  # a standby and a replaced site refuse, with the reason
         operator.call("POST", "/standbys/wait/skip").body()
     outcome = "no longer waits" if is_waiting else "does not wait"
     print_json({"was_waiting": is_waiting}) if as_json else print_message(f"this site {outcome} for its standbys")
