@@ -27,7 +27,14 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
 from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, missing_configured_address
 from cluster.local.create import ensure_private_folder
-from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, NotReadyReasons, write_endpoints
+from cluster.local.endpoints import (
+    ENDPOINTS_FILE,
+    STARTING_FILE,
+    STEPS_DEFERRED_FILE,
+    Endpoints,
+    NotReadyReasons,
+    write_endpoints,
+)
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import AddressChange, is_reachable_by_other_hosts, pending_address_change
 from cluster.local.key_wrapping import master_key_id
@@ -251,7 +258,7 @@ async def _supervisor_log(config: Config) -> AsyncIterator[None]:
 async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[StartupStep]) -> None:
     """Run the startup steps, and report the outcome of the start. If the host is not ready, report each change until it
     is."""
-    starting = config.path(config.run) / STARTING_FILE
+    starting, deferred = (config.path(config.run) / name for name in (STARTING_FILE, STEPS_DEFERRED_FILE))
     logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_TIMEOUT_S, math.inf
 
     async def run_startup_steps(found: NotReadyReasons | None) -> None:
@@ -259,6 +266,8 @@ async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddr
         # The step of a takeover also runs on a full drive, because it begins by deleting the chunks of failed copies.
         while steps and (found is None or found.serves) and (is_writable or config.is_minio_takeover_unfinished):
             await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
+        with contextlib.suppress(OSError):
+            deferred.touch() if steps and found is not None and not found.serves else deferred.unlink(missing_ok=True)
 
     if steps:
         with contextlib.suppress(OSError):  # a host with a full disk must start too

@@ -46,7 +46,7 @@ from api.runtime.server.public_port import public_port_error
 from api.runtime.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.local.endpoints import FAILED_FILE, STARTING_FILE
+from cluster.local.endpoints import FAILED_FILE, STARTING_FILE, STEPS_DEFERRED_FILE
 from cluster.local.public import CA_CERTIFICATE, CA_URL_PATH, has_own_client_facing_ca
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
@@ -121,6 +121,7 @@ class HealthChecker:
     ) -> None:
         self._starting: Path | None = config.path(config.run) / STARTING_FILE
         self._failed = config.path(config.run) / FAILED_FILE
+        self._steps_deferred = config.path(config.run) / STEPS_DEFERRED_FILE
         self.host = host
         self._meta = meta
         self._nodes = nodes
@@ -158,7 +159,9 @@ class HealthChecker:
             return reason
         if check == "read":
             return None if self._nodes.up() else "this process cannot reach any disk"
-        return await self._why_writes_fail(found)
+        reason = await self._why_writes_fail(found)
+        is_starting = os.path.exists(self._steps_deferred)  # noqa: ASYNC240 - as above
+        return reason or ("the cluster is still starting up" if is_starting else None)
 
     async def _why_writes_fail(self, space: SpaceInfo) -> str | None:
         if too_few := self._nodes.too_few_disks_error(space, self._scheme):

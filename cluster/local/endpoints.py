@@ -24,6 +24,10 @@ STARTING_FILE = "starting"
 An import of MinIO's data (a takeover) writes its progress to this file.
 """
 
+STEPS_DEFERRED_FILE = "steps-deferred"
+"""A marker file next to the pid files that makes the health checks for writes fail. A host that could not serve at its
+start, such as one that waits for its standbys, has it until it has created its buckets."""
+
 FAILED_FILE = "failed"
 """A marker file next to the pid files that makes all health checks fail, because the host needs an operator."""
 
