@@ -81,7 +81,7 @@ from metaraft.server.ready_loop import STALLED_SYNC_S, ReadyLoop
 from metaraft.server.registry_copy import send_host_keys, sync_key_registry_to_host
 from metaraft.server.slowdown import DatabaseCopyThrottle
 from metaraft.server.standbys import StandbyServer
-from metaraft.server.start_wait import StartMarker, StartWait, skip_start_wait
+from metaraft.server.start_wait import StartMarker, StartWait, UnloggedCopies, skip_start_wait
 from metaraft.server.successor_watch import watch_for_successor
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.fetch import SnapshotFetcher
@@ -203,7 +203,7 @@ class Member:
         self._preallocate_journal_and_database()
         self.copier = DatabaseCopier(self.store, config.limits, lambda: self._slowdown.factor)
         self._backups = BackupServer(self.copier, self._directory, node.name, config, self._callers)
-        self._start_wait = StartWait(StartMarker(config.base, node.name))
+        self._start_wait = StartWait(StartMarker(config.base, node.name), UnloggedCopies(self._directory))
         self._histories = PeerHistories(
             node.slot,
             self.journal,

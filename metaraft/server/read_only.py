@@ -46,7 +46,7 @@ from metaraft.server.proposals import not_leader_error
 from metaraft.server.reads import ReadQueue, check_query_size
 from metaraft.server.ready_loop import WakeEvent
 from metaraft.server.registry_copy import send_host_keys
-from metaraft.server.start_wait import StartMarker, StartWait, skip_start_wait
+from metaraft.server.start_wait import StartMarker, StartWait, UnloggedCopies, skip_start_wait
 from metaraft.server.state_clock import StateClock
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.applier import SLICE_BYTES_MAX, translate_disk_errors
@@ -110,7 +110,9 @@ class ReadOnlyMember:
         self.refusal = unwritable_drive_error(folder, cause)
         self._callers = PeerAuthorizer(config)
         self._reads = ReadQueue(config.limits)
-        self._reads.start_wait = self._start_wait = StartWait(StartMarker(config.base, node.name))
+        self._reads.start_wait = self._start_wait = StartWait(
+            StartMarker(config.base, node.name), UnloggedCopies(folder)
+        )
         self._wake = WakeEvent()
         self._channels = MemberChannels(config, me, lambda _slot, _up: self._wake.wake())
         self._clock = StateClock()

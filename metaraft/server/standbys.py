@@ -99,6 +99,7 @@ class StandbyServer:
         wanted = request.decode_body(msgspec.msgpack.Decoder(LogRequest).decode)
         self._reports[standby.digest] = trio.current_time(), wanted
         self._start_wait.record_call(call.credential)
+        await self._start_wait.record_report(standby, wanted.report)
         with translate_disk_errors():
             return encode(await self._read_log(wanted.after.entry, min(wanted.bytes_max, MIB)))
 

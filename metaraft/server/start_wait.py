@@ -4,6 +4,7 @@
 * A member remembers that for as long as its supervisor runs, so the restart of a process causes no wait.
 * A member of a restarted host learns it from the others, if a majority has kept running. So a rolling restart causes no
   wait. Without such a majority the cluster has stopped, and the remaining members begin to wait too.
+* The log says which standbys can be promoted. A leader that cannot commit that report keeps it in a file instead.
 """
 
 from contextlib import suppress
@@ -13,22 +14,25 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
+from cluster.disk import write_file
 from cluster.errors import Unavailable
 from cluster.process import read_pid
 from cluster.rpc.server import Reply, Request
+from cluster.tasks import in_thread
 from cluster.work_folder import PID_FILE, RUN_NAME
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import StartState, encode
 from metaraft.protocol.queries.chunks import SpaceFound
 from metaraft.protocol.retry import decode_answer
-from metaraft.protocol.standbys import WAITING_REASON, Standby, hash_standby_secret
+from metaraft.protocol.standbys import WAITING_REASON, Standby, StandbyReport, hash_standby_secret
 
 
 class StartWait:
     """One member's knowledge of the wait. `awaited` names the standbys for which a leader waits."""
 
-    def __init__(self, marker: StartMarker | None = None) -> None:
+    def __init__(self, marker: StartMarker | None = None, copies: UnloggedCopies | None = None) -> None:
         self._marker = marker
+        self._copies = copies
         self.is_over = marker is not None and marker.is_set()
         self.awaited: tuple[str, ...] = ()
         self._changed = trio.Event()
@@ -57,6 +61,13 @@ class StartWait:
         """Record that the standby with this credential still follows."""
         self._callers.add(hash_standby_secret(credential.partition(":")[2]))
         self._update_awaited()
+
+    async def record_report(self, standby: Standby, report: StandbyReport) -> None:
+        """Make the next start wait for a standby that reports a complete copy, even if its row says otherwise."""
+        if self._copies is not None:
+            await self._copies.update(
+                standby.digest, is_unlogged=report.complete_ms > 0 and not standby.can_be_promoted
+            )
 
     def end(self) -> None:
         if not self.is_over:
@@ -88,8 +99,9 @@ class StartWait:
         return encode(replace(found, space=replace(found.space, awaited_standbys=self.awaited)))
 
     def _update_awaited(self) -> None:
-        silent = (one for one in self._standbys if one.can_be_promoted and one.digest not in self._callers)
-        self.awaited = () if self.is_over else tuple(one.name for one in silent)
+        unlogged = self._copies.digests if self._copies else frozenset()
+        complete = (one for one in self._standbys if one.can_be_promoted or one.digest in unlogged)
+        self.awaited = () if self.is_over else tuple(one.name for one in complete if one.digest not in self._callers)
 
 
 def skip_start_wait(wait: StartWait, callers: PeerAuthorizer, request: Request, reply: Reply) -> None:
@@ -97,6 +109,25 @@ def skip_start_wait(wait: StartWait, callers: PeerAuthorizer, request: Request, 
     callers.require_client(request)
     wait.end()
     reply.ok(b"")
+
+
+class UnloggedCopies:
+    """The standbys that have reported a complete copy while the log took no entries, as on a server that has lost one
+    of two drives. `digests` has the hashes of their secrets. The constructor blocks."""
+
+    def __init__(self, member_folder: Path) -> None:
+        self._file, self._lock = member_folder / "complete-standbys", trio.Lock()
+        self.digests = frozenset[bytes]()
+        with suppress(OSError, ValueError):
+            self.digests = frozenset(map(bytes.fromhex, self._file.read_text().split()))
+
+    async def update(self, digest: bytes, *, is_unlogged: bool) -> None:
+        if is_unlogged != (digest in self.digests):
+            async with self._lock:
+                digests = self.digests | {digest} if is_unlogged else self.digests - {digest}
+                with suppress(OSError):  # the standby's next call tries again
+                    await in_thread(write_file, self._file, "\n".join(sorted(map(bytes.hex, digests))).encode())
+                    self.digests = digests
 
 
 class StartMarker:

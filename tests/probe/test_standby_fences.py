@@ -20,7 +20,7 @@ from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from cluster.errors import Unavailable
-from tests.driver.commands import wait
+from tests.driver.commands import Running, wait
 from tests.driver.standbys import add_standby, assert_objects, start_pair, wait_for_state, wait_until_caught_up
 
 pytestmark = pytest.mark.simulated
@@ -130,7 +130,7 @@ def test_a_fence_that_an_operator_has_lifted_during_the_restart_is_a_problem_at_
     assert "not fenced" not in promoting.finish()
     time.sleep(30)
     assert "not fenced" not in problems(second)
-    first.run("standby", "remove", "second", "--force")
+    assert "both sites will accept writes" in first.run("standby", "remove", "second", "--force")
     set_link(first, second, is_up=True)
     wait(lambda: "refuses the fence" in problems(second))
 
@@ -159,6 +159,7 @@ def test_an_old_primary_that_starts_without_its_link_serves_nothing_until_it_is_
     set_link(first, second, is_up=True)
     wait(lambda: first.status()["role"] == "replaced")
     assert "has replaced this cluster" in first.run("standby", "skip", "--yes", code=None)
+    assert "has replaced this cluster" in first.run("standby", "skip", code=None)
     assert health(first, "cluster/read") == 503
     wait(lambda: "not fenced" not in problems(second))
 
@@ -182,7 +183,7 @@ def test_only_the_start_of_a_server_waits_for_a_silent_standby(site, drives):
         first.running.wait_for("Trilith is ready")
     restart(site, first)
     first.running.wait_for("standby skip")
-    first.run("standby", "remove", "second")
+    assert "both sites will accept writes" in first.run("standby", "remove", "second")
     first.wait_ok()
     site.put("k")
 
@@ -197,6 +198,63 @@ def test_a_start_does_not_wait_for_a_standby_without_a_complete_copy(site):
     second.running.stop()
     restart(site, first)
     wait(lambda: serves(first), timeout_s=20)
+
+
+def test_a_server_is_ready_after_its_wait_only_once_it_has_created_its_default_buckets(site):
+    first, second = start_pair(site)
+    for one in (second, first):
+        one.running.stop()
+    env = site.root_variables("server") | {"MINIO_DEFAULT_BUCKETS": "fresh"}
+    first.running = site.enter_context(Running(*first.command, server=first, env=env))
+    first.running.wait_for("standby skip")
+    assert [health(first, one) for one in ("live", "cluster/read?caught-up=true", "ready")] == [200, 200, 503]
+    first.running.process.send_signal(signal.SIGSTOP)
+    first.run("standby", "skip", "--yes")
+    time.sleep(3)
+    assert [health(first, one) for one in ("live", "cluster/read", "ready", "cluster")] == [200, 200, 503, 503]
+    first.running.process.send_signal(signal.SIGCONT)
+    wait(lambda: health(first, "ready") == 200, pause_s=0.05)
+    assert first.http.s3("HEAD", "/fresh").status == 200
+
+
+def start_without_drive(site, server, *, has_member):
+    """Start a stopped server without one of its two drives, so that it refuses changes. That drive is erased."""
+    server.drives.sort(key=lambda one: (one.folder / "meta-1").exists() == has_member)
+    server.drives[1].erase()
+    server.command.remove(server.drives[1].folder)
+    site.launch(server)
+    server.command.insert(2, server.drives[1].folder)  # the next start takes it for a new drive
+
+
+def test_a_server_that_fails_over_to_its_mirror_waits_for_its_standby_and_is_fenced(site):
+    first, second = start_pair(site, drives=2)
+    first.running.stop()
+    second.run("standby", "promote", "--force", "--yes")
+    start_without_drive(site, first, has_member=True)
+    first.running.wait_for("standby skip")
+    wait(lambda: "needs both drives" in problems(second))
+    assert not serves(first)
+    first.running.stop()
+    site.launch(first)
+    wait(lambda: first.status().get("role") == "replaced")
+    wait(lambda: "not fenced" not in problems(second))
+
+
+def test_a_start_waits_for_a_standby_that_has_finished_its_copy_while_the_primary_could_not_write(site):
+    site.start(drives=2)
+    site.put("large", 1_000_000)
+    first, second = site.servers[0], site.new_server()
+    add_standby(site, first, second, "--bandwidth=20KiB")
+    wait_for_state(first, "copying")
+    first.running.stop()
+    start_without_drive(site, first, has_member=False)
+    wait_until_caught_up(second)
+    first.running.stop()
+    second.run("standby", "promote", "--force", "--yes")
+    set_link(first, second, is_up=False)
+    site.launch(first)
+    time.sleep(30)
+    assert (first.status()["role"], serves(first)) == ("waiting", False)
 
 
 def test_a_rolling_restart_does_not_wait_but_a_cluster_that_has_lost_its_majority_does(site):

@@ -17,6 +17,7 @@ from metaraft.protocol.client import MetaClient
 
 RETRY_S = 2.0
 
+_UNREACHABLE = "this site cannot reach it"
 _REFUSALS = {
     "InvalidStandbyToken": "it refuses the fence, because it was restored or recovered, or has removed this standby",
     "StandbyPromoted": "another standby has replaced it too",
@@ -29,8 +30,7 @@ async def fence_old_primary(
     config: Config, meta: MetaClient, record: StandbyRecord, link: PrimaryLink, process: ApiProcessState
 ) -> None:
     """Call the old primary until it is fenced, it has become a standby, or an operator ends the calls."""
-    unreachable = "this site cannot reach it"
-    cause = "" if record.may_have_fenced else unreachable
+    cause = "" if record.may_have_fenced else _UNREACHABLE
     while record.stage == "promoted":
         process.pending_fence = PendingFence(link.token.name, link.token.origins[0], cause)
         try:
@@ -42,13 +42,19 @@ async def fence_old_primary(
                 await in_thread(store_standby_record, config.base, replace(record, stage="done"))
                 _log.info("old_primary_fenced")
                 break
-        except TrilithError, OSError:
-            cause = cause and unreachable
+        except (TrilithError, OSError) as error:
+            cause = cause and _describe_failure(error)
         process.pending_fence = PendingFence(link.token.name, link.token.origins[0], cause)
         await trio.sleep(RETRY_S)
         if not is_avoiding_drive_access():  # a change of the file wakes this process
             record = read_standby_record(config.base) or replace(record, stage="done")
     process.pending_fence = None
+
+
+def _describe_failure(error: TrilithError | OSError) -> str:
+    if isinstance(error, TrilithError) and error.code == "PrimaryUnreachable":
+        return _UNREACHABLE
+    return f"the last attempt has failed ({error.message if isinstance(error, TrilithError) else error})"
 
 
 async def _send_fence(config: Config, meta: MetaClient, record: StandbyRecord, link: PrimaryLink) -> str:
