@@ -138,6 +138,21 @@ def test_a_standby_refuses_to_change_its_cluster_key_which_a_promotion_replaces(
         assert "from the primary" in second.run("cluster-key", verb, code=1)
 
 
+def test_a_standby_that_returns_to_a_copy_from_before_its_first_call_gets_the_keys(site):
+    site.start()
+    add_standby(site, site.servers[0], second := site.new_server())
+    wait(lambda: second.process("api-1"), pause_s=0.01)
+    second.cut_power()
+    older = second.drives[0].copy_contents()
+    boot(second.host)
+    site.launch(second)
+    wait_until_caught_up(second)
+    second.running.stop()
+    second.drives[0].swap_contents(older)
+    site.launch(second)
+    wait_until_caught_up(second)
+
+
 def test_a_secret_that_the_primary_cannot_decrypt_does_not_stall_the_first_copy(site):
     site.start()
     first, bodies = site.servers[0], {"k": site.put("k")}

@@ -29,6 +29,7 @@ from api.host.standby.unreplicated import report_unreplicated_changes
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import Hello, PrimaryIdentity
 from api.operator.standby.replica import ReplicaFiles
+from api.steward.host_sync.envelope import Recipient
 from chunkd.store.layout import Layout, read_format, write_format
 from cluster.config import FILE_NAME, Config, MirrorConfig, load
 from cluster.disk import Disk, sync_directory
@@ -227,7 +228,8 @@ def _create_server(spec: HostSpec, key: Credentials | None, choices: Choices) ->
         record_first_layout(config, plan)
     if len(drives) > 1:
         record_automatic_api_count(config, 1)
-    _make_folder(ReplicaFiles(config).folder)
+    _make_folder(replica := ReplicaFiles(config).folder)
+    Recipient(replica, config)  # creates the key now, so that each copy of the folders has it with the credential
     return config
 
 

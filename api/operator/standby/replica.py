@@ -107,7 +107,7 @@ class ReplicaFiles:
         """
         opened = [*filter(None, (Recipient(self.folder).open(one.sealed) for one in setups))]
         if not opened:
-            raise Corrupt("BadSeal", "the standby lacks the primary's keys")
+            raise Corrupt("BadSeal", "the standby cannot decrypt the primary's keys; start it with a new token")
         if (host := decode_host_config_backup(opened[-1]["host"])) is None:
             raise Refused("StandbyTooOld", "the primary has settings of a later release; upgrade the standby")
         *older, keys = (ClusterKeys.decode(one["keys"].decode()) for one in opened)
