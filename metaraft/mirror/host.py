@@ -68,6 +68,11 @@ class MirrorHost:
     def is_only_member(self) -> bool:
         return len(self.store.membership.assignments) == 1
 
+    @property
+    def registered_disk_ids(self) -> list[str]:
+        """The ids of all disks in the metadata that are not removed."""
+        return [disk_id for disk_id, state in self._disk_states.items() if state != "removed"]
+
     def wake_drive_monitors(self) -> None:
         self.changed.set()
         self.changed = trio.Event()

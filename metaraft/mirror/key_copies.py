@@ -1,16 +1,17 @@
 """Keeps the cluster key of a single machine on its data drives, so that it survives the loss of the system drive.
 
 `trilith server` needs no such copies, because each of its folders has the key, and neither does a cluster of several
-hosts. A key that the owner keeps outside the cluster folder is not copied.
+hosts. A key that the owner keeps outside the cluster folder is not copied, even if the folder has a link to it.
 
 * One disk of each other drive gets the file `mirrors/CLUSTER.key`.
 * If a master key wraps the key, or if there is only one other drive, that file has a whole copy.
 * Otherwise it has a **share**: any two drives give the key, and one gives nothing. The shares are points on a line
-  whose value at zero encrypts the key (Shamir's secret sharing). The line is derived from the key and the names of
-  the disks, so each share can be written on its own, and that of a removed disk fits no later one.
+  whose value at zero encrypts the key (Shamir's secret sharing). The line is derived from the key and the ids of the
+  disks, so each share can be written on its own, and the share of a removed or replaced disk fits no later share.
 """
 
 import itertools
+import threading
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -52,14 +53,16 @@ class _KeyFile(NamedTuple):
 
     content: bytes = b""
     device: str = ""
+    is_kept_outside: bool = False
 
 
 class _Plan(NamedTuple):
-    """The `disks` that should have a copy of the key file's `content`, and all disks in use."""
+    """The `disks` that should have a copy of the key file's `content`, and the names and ids of all disks in use."""
 
     content: bytes = b""
     disks: tuple[str, ...] = ()
     in_use: tuple[str, ...] = ()
+    disk_ids: tuple[str, ...] = ()
     keeps_other_clusters: bool = True
 
 
@@ -95,17 +98,19 @@ class KeyCopyKeeper:
 
     def _make_plan(self) -> _Plan | None:
         """Return None if the copies must stay as they are, because the key or the number of drives is unknown."""
-        host, config = self._host, self._host.config
-        if not (
-            config.mirror.enabled and host.has_all_members and is_inside_cluster_folder(config.identity.cluster_key)
-        ):
+        host, key = self._host, self._key
+        if key.is_kept_outside or not (host.config.mirror.enabled and host.has_all_members):
             return _Plan(keeps_other_clusters=host.is_paused)
         drives = [one for one in host.drives.values() if host.is_disk_in_use(one) and host.disk_state(one) == "active"]
         drives.sort(key=lambda one: one.name)
-        by_device = {one.device: one.name for one in drives if one.device not in ("", self._key.device)}
-        if not self._key.content or (len(by_device) < 2 and not all(one.device for one in drives)):
+        by_device = {one.device: one.name for one in drives if one.device not in ("", key.device)}
+        is_number_unknown = len(by_device) < 2 and not all(one.device for one in drives)
+        if not key.content or (is_number_unknown and not wrapping_key_id(key.content)):
             return None
-        return _Plan(self._key.content, (*by_device.values(),), tuple(one.name for one in drives), host.is_paused)
+        # The registered ids keep the line the same while a drive is missing.
+        ids = sorted({*host.registered_disk_ids, *(one.disk_id for one in drives)} - {""})
+        names = tuple(one.name for one in drives)
+        return _Plan(key.content, (*by_device.values(),), names, tuple(ids), host.is_paused)
 
 
 def rebuild_key_file(disks: Iterable[tuple[Path, str]]) -> bytes:
@@ -128,7 +133,7 @@ def rebuild_key_file(disks: Iterable[tuple[Path, str]]) -> bytes:
 def restore_missing_key_file(config: Config) -> bool:
     """Restore `cluster.key` from the copies if it is missing, and return whether it was restored. Blocks."""
     file = config.path(config.identity.cluster_key)
-    if file.exists() or not (content := rebuild_key_file(_disks_of(config))):
+    if file.exists() or _is_kept_outside(config) or not (content := rebuild_key_file(_disks_of(config))):
         return False
     write_file(file, content, 0o600)
     return True
@@ -137,10 +142,18 @@ def restore_missing_key_file(config: Config) -> bool:
 def wait_for_key_copies(config: Config) -> None:
     """Wait until the existing copies have the current content of `cluster.key`, for at most `UPDATE_TIMEOUT_S`."""
     digest, until = _digest(_read_key_file(config).content), time.monotonic() + UPDATE_TIMEOUT_S
-    for file in itertools.starmap(_copy_file, _disks_of(config)):
+
+    def wait(file: Path) -> None:
         with suppress(OSError):
             while digest.encode() not in file.read_bytes() and time.monotonic() < until:
                 time.sleep(0.1)
+
+    # Each file is read in its own thread, because a read from a hanging drive never returns.
+    threads = [threading.Thread(target=wait, args=(_copy_file(*one),), daemon=True) for one in _disks_of(config)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(max(0.0, until - time.monotonic()))
 
 
 def _disks_of(config: Config) -> list[tuple[Path, str]]:
@@ -151,7 +164,15 @@ def _copy_file(disk: Path, cluster_id: str) -> Path:
     return disk / MIRRORS / f"{cluster_id}.key"
 
 
+def _is_kept_outside(config: Config) -> bool:
+    name = config.identity.cluster_key
+    folders = (Path(one).resolve() for one in (config.base, config.home))
+    return not (is_inside_cluster_folder(name) and any(map(config.path(name).is_relative_to, folders)))
+
+
 def _read_key_file(config: Config) -> _KeyFile:
+    if _is_kept_outside(config):
+        return _KeyFile(is_kept_outside=True)
     with suppress(OSError, ValueError):
         content = (file := config.path(config.identity.cluster_key)).read_bytes()
         if not wrapping_key_id(content):
@@ -162,23 +183,30 @@ def _read_key_file(config: Config) -> _KeyFile:
 
 def _store_copy(disk: Path, cluster_id: str, name: str, plan: _Plan) -> None:
     file = _copy_file(disk, cluster_id)
-    stale = {*file.parent.glob(file.name if plan.keeps_other_clusters else "*.key")}
+    # The patterns include the temporary file of an interrupted write.
+    stale = {*file.parent.glob(f"{file.name}*" if plan.keeps_other_clusters else "*.key*")}
     if name in plan.disks:
         stale.discard(file)
         wanted = msgspec.json.encode(_make_copy(name, plan))
         if not file.exists() or file.read_bytes() != wanted:
             file.parent.mkdir(mode=0o700, exist_ok=True)
-            write_file(file, wanted, 0o600)
+            try:
+                write_file(file, wanted, 0o600)
+            except OSError:
+                if len(plan.disks) > 1 or wrapping_key_id(plan.content):
+                    file.unlink(missing_ok=True)  # a full drive must not keep an earlier copy, which may be plain
+                raise
             sync_directory(disk)
     for one in stale:
-        one.unlink()
+        one.unlink(missing_ok=True)
         sync_directory(file.parent)
 
 
 def _make_copy(name: str, plan: _Plan) -> _KeyCopy:
     if len(plan.disks) == 1 or wrapping_key_id(plan.content):
         return _KeyCopy(_digest(plan.content), plan.content)
-    line = blake3(msgspec.json.encode((plan.content, plan.in_use)), derive_key_context=_CONTEXT).digest(128)
+    source = msgspec.json.encode((plan.content, plan.in_use, plan.disk_ids))
+    line = blake3(source, derive_key_context=_CONTEXT).digest(128)
     secret, slope, x = int.from_bytes(line[:64]) % _PRIME, int.from_bytes(line[64:]), 1 + plan.in_use.index(name)
     encrypted = MasterKey(secret.to_bytes(32)).wrap(plan.content, "file").encode()
     return _KeyCopy(_digest(plan.content), encrypted, x, f"{(secret + slope * x) % _PRIME:064x}")
