@@ -71,12 +71,6 @@ class _BatchPrefix(msgspec.Struct, array_like=True, gc=False):
 
 
 _decode = msgspec.msgpack.Decoder(_BatchPrefix).decode
-_decode_envelope = msgspec.msgpack.Decoder(_EnvelopePrefix).decode
-
-
-def read_command_tag(envelope: bytes) -> str:
-    """Return the tag of the command in an encoded `Envelope`. Raises one of `UNDECODABLE` if it is invalid."""
-    return _decode_envelope(envelope).command.type
 
 
 def classify_log_entry_effect(entry: bytes) -> EntryEffect:

@@ -10,10 +10,11 @@ The rule applies to a member whose drive has a majority of the voters, from its 
 
 from contextlib import suppress
 
+import msgspec
+
 from cluster.errors import UNDECODABLE, Unavailable
 from metaraft.mirror.active import ActiveMirrors
 from metaraft.mirror.drive import MirrorDrive
-from metaraft.mirror.effects import read_command_tag
 from metaraft.mirror.host import MirrorHost
 from metaraft.mirror.pair_keeper import PairKeeper
 from metaraft.mirror.renewal import describe_drive_problem
@@ -33,8 +34,10 @@ from metaraft.protocol.commands import (
     sign_outs,
     standbys,
     steward,
+    transactions,
     uploads,
 )
+from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam import commands as iam
 
 _DELETES = (
@@ -62,7 +65,9 @@ _BOOKKEEPING = (
     *(steward.ReportRepair, steward.ReportSlices, steward.RecordUnderReplicated, steward.ResumeCluster),
     *(backups.StartBackup, backups.ReportBackup, edges.ReportEdge, standbys.ReportStandby),
 )
-_ALLOWED_TAGS = frozenset(one.__struct_config__.tag for one in (*_DELETES, *_DISKS_AND_HOSTS, *_FENCES, *_BOOKKEEPING))
+_ALLOWED = frozenset[type]((*_DELETES, *_DISKS_AND_HOSTS, *_FENCES, *_BOOKKEEPING))
+
+_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 class SecondDriveRule:
@@ -128,7 +133,7 @@ class SecondDriveRule:
         """Return the error for an encoded command, or None if the member may accept it."""
         if (refusal := self.refusal()) is not None:
             with suppress(*UNDECODABLE):  # the queue of proposals refuses an invalid command
-                return None if read_command_tag(body) in _ALLOWED_TAGS else refusal
+                return None if _is_allowed(_decode_envelope(body).command) else refusal
         return None
 
     @property
@@ -137,3 +142,9 @@ class SecondDriveRule:
 
     def _is_full(self, drive: MirrorDrive) -> bool:
         return drive.is_full or (drive.is_usable and bool(describe_drive_problem(self._host, drive, for_base=True)))
+
+
+def _is_allowed(command: object) -> bool:
+    if isinstance(command, transactions.Transact):  # `trilith rm -r` deletes in transactions
+        return all(isinstance(one, objects.DeleteObject | transactions.CheckObject) for one in command.operations)
+    return type(command) in _ALLOWED

@@ -1,7 +1,7 @@
 """Makes a leader's commits wait for its mirror on another drive, if its own drive has a majority of the voters.
 
-* The commit index passes an entry only after the mirror has synced it. So no client gets a response or reads a change
-  that only one drive has.
+* The commit index passes an entry only after the mirror has synced it. So no change is acknowledged while only one
+  drive has it. A new leader's no-op also commits the unacknowledged entries before it, which reads can then see.
 * A mirror gets only entries that no other leader can replace. A sole voter therefore writes an entry while its journal
   syncs it, and any other leader once a majority has stored it.
 * Reads never wait: they are served at the commit index.

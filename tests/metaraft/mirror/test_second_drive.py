@@ -12,7 +12,9 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.mirror import builder, drive, synchronous
 from metaraft.mirror.reader import find_mirrors
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.standbys import AddStandby, FenceCluster, LiftFence, RemoveStandby
+from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.model import Replicated
 from tests.metaraft.mirror.drives import Drives
 from tests.metaraft.mirror.hosts import host_with
@@ -113,6 +115,18 @@ async def test_a_fence_that_was_set_with_a_full_mirror_can_be_ended(drives, endi
         await host.commit(FenceCluster("second", handover=1))
         await host.commit(ending)
         await host.commit(DeleteBucket("first"))
+
+
+async def test_with_a_full_mirror_a_transaction_passes_if_it_only_deletes(drives):
+    async with host_with(1) as host:
+        await host.mirrored()
+        await create(host, "first")
+        drives.faults["chunk-1"] = FULL
+        with pytest.raises(OutcomeUnknown):
+            await create(host, "second")
+        await host.commit(Transact((DeleteObject("first", "a"), DeleteObject("first", "b"))))
+        with pytest.raises(Unavailable, match="two drives, but chunk-1 has no space"):
+            await host.commit(Transact((DeleteObject("first", "a"), RenameObject("first", "b", "c"))))
 
 
 @pytest.mark.slow
