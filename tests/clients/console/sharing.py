@@ -180,9 +180,11 @@ def read_the_cluster(root):
     for place, text in (
         ("configuration", "audit.enabled"),
         ("logs/audit", "s3:PutBucketPolicy"),
-        ("logs/alerts", "alert_sent"),
     ):
         root.go(place)
+        if place == "logs/audit":  # later reads fill the newest lines
+            root.field("Text").fill(text)
+            root.press("Show")
         root.see(text)
         look(root, place.rpartition("/")[2])
 

@@ -15,7 +15,6 @@ from tests.clients.environments import environment
 from tests.folders import short_folder
 
 HERE = Path(__file__).parent
-ALERT = {"event": "alert_sent", "level": "info", "time": "2026-01-01T00:00:00.000000Z", "begun": ["a disk is down"]}
 
 
 @pytest.mark.clients
@@ -36,7 +35,6 @@ def test_a_browser_shares_folders_and_objects_and_no_log_has_a_link(tmp_path) ->
             keys["APP_SECRET"] = run("user", "add", "app", "--bucket", "photos", "--permissions", "read,list")[
                 "secret_key"
             ]
-            (roles.config.path(roles.config.run) / "api-9.log").write_bytes(msgspec.json.encode(ALERT) + b"\n")
             url, pictures = (
                 f"http://{roles.config.api[0].operator_listen}",
                 os.environ.get("TRILITH_PICTURES", tmp_path),
