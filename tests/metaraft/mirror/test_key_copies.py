@@ -141,6 +141,7 @@ async def test_a_rotation_does_not_wait_for_a_hanging_drive(monkeypatch):
 async def test_the_copies_follow_a_master_key_outlast_a_lost_file_and_go_with_the_mirrors():
     async with host_with(2) as host:
         file = key_file(host)
+        await until(lambda: copies(host, 1))
         file.write_bytes(wrapped := wrap_content(file.read_bytes(), MasterKey(bytes(32))))
         await until(lambda: rebuilt(host, 1) == rebuilt(host, 2) == wrapped)
         file.unlink()
