@@ -129,6 +129,10 @@ def test_an_earlier_installation_keeps_its_user_and_its_objects(namespace, kubel
     namespace.kubectl("create", "secret", "generic", "own", f"--from-literal=secret={random_bytes(32).hex()}")
     deploy(namespace, kubelet, "--set=existingSecret=own", chart=tmp_path / "cluster" / "helm")
     kubelet.containers[PODS[0]].retry("trilith", "put", "-", "default/key", given=BODY.hex())
+    if release != RELEASES[-1]:  # the upgrade step of the changelog for older releases
+        namespace.kubectl("scale", "statefulset/trilith", "--replicas=0")
+        kubelet.wait(lambda: not any(namespace.send("GET", f"pods/{pod}").is_success for pod in PODS))
+        deploy(namespace, kubelet, "--reuse-values")
     deploy(namespace, kubelet, "--reuse-values", "--set=storage.size=1Ti")
     assert sizes(namespace) == ["1Ti"] * 4
     for pod in PODS:
