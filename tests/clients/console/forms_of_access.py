@@ -65,6 +65,14 @@ def read_trust(api):
     return found and statement_of(found["Role"]["AssumeRolePolicyDocument"])["Sid"]
 
 
+def read_new_role(api):
+    """The trust statement of the role `admins`, with ISSUER in place of the issuer's address."""
+    if (found := api.iam("GetRole", RoleName="admins")) is None:
+        return None
+    address = api("GET", "issuers")["issuers"][0]["issuer"].removeprefix("http://")
+    return statement_of(unquote(found["Role"]["AssumeRolePolicyDocument"]).replace(address, "ISSUER"))
+
+
 def target(name):
     return lambda api: next((one for one in api("GET", "operator/targets")["targets"] if one["name"] == name), None)
 
@@ -152,6 +160,19 @@ ROWS = [
         place="groups?group=inline",
         prepare=lambda api: (api.iam("CreateGroup", GroupName="inline"), put_inline(api, "s3:GetObject")),
         interfere=lambda api: put_inline(api, "s3:DeleteObject"),
+    ),
+    Row(
+        "new-role",
+        read_new_role,
+        Step(
+            ("New role",),
+            {"Name": "admins", "Identity provider": "Second client", "Claim": "teams", "Required value": "storage"},
+            {"Condition": {"ForAnyValue:StringEquals": {"ISSUER:teams": "storage"}}},
+            "Create",
+            place="groups",
+        ),
+        remove=Step(("Delete the role",), {}, None, "Delete"),
+        place="groups?role=admins",
     ),
     Row(
         "role",

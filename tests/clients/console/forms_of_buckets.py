@@ -62,6 +62,7 @@ def add_locked_object(api):
 
 
 TAGGED = {"Tags": [{"Key": "kind", "Value": "log"}], "ObjectSizeGreaterThan": 10}
+OLD_LOGS = {"ID": "old", "Status": "Enabled", "Filter": {"And": TAGGED}, "Expiration": {"Days": 30}}
 REDIRECTS = [{"redirect": {"host": "example.com"}, "prefix": "old/"}]
 VERSIONS = "Keep previous versions of changed and deleted objects"
 DAYS, SIZE, UNTIL = "Delete objects after (days)", "Maximum size (GiB)", "Keep this version until"
@@ -216,6 +217,13 @@ ROWS = [
         Step(("Remove the rule old",), {}, [], "Remove"),
         extend=partial(edit_rule, "lifecycle", Filter={"And": {"Prefix": "logs/", **TAGGED}}),
         interfere=partial(edit_rule, "lifecycle", Status="Disabled"),
+    ),
+    Row(
+        "lifecycle-state",
+        rules("lifecycle"),
+        Step(("Disable",), {}, [OLD_LOGS | {"Status": "Disabled"}], "Disable"),
+        remove=Step(("Enable",), {}, [OLD_LOGS], "Enable"),
+        prepare=put("lifecycle", {"Rules": [OLD_LOGS]}),
     ),
     Row(
         "website",

@@ -30,7 +30,7 @@ async function deleteEntity(kind, name) {
 
 // Returns a trust policy that accepts the users of `issuer` whose token has `value` in `claim`.
 function trustPolicy(account, issuer, claim, value) {
-  const provider = issuer.replace(/^https?:\/\//, "");
+  const provider = issuer.replace(/^https?:\/\//, "").split(" ")[0]; // a second client of an issuer is listed as `URL CLIENT_ID`
   const isVerified = claim.toLowerCase() === "email" && { StringEquals: { [`${provider}:email_verified`]: "true" } };
   const statement = {
     Effect: "Allow",
