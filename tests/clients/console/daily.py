@@ -99,6 +99,23 @@ def all_but_some(browser):
     root.close()
 
 
+def all_results_but_one(browser):
+    """A search finds a folder and files in it. A file whose box is empty is not deleted with that folder."""
+    bucket = Bucket("results")
+    bucket.put("logs/log-1", "logs/log-2", "logs/other", "log-0")
+    root = signed_in(browser)
+    root.go("buckets/results/?find=log")
+    root.field("Select logs/").check()
+    expect(root.field("Select logs/log-2")).to_be_checked()
+    root.field("Select all").check()
+    root.field("Select logs/log-2").uncheck()
+    expect(root.field("Select logs/")).not_to_be_checked()
+    root.press("Delete")
+    root.finish("Delete", "Delete")
+    assert bucket.keys() == ["logs/log-2", "logs/other"]
+    root.close()
+
+
 def delete_after_a_failure(browser):
     """ "Try again" deletes the folder, also its keys that XML cannot hold."""
     bucket = Bucket("retried")

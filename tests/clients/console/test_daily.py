@@ -59,6 +59,7 @@ def run():
     [
         "suspended_versioning",
         "all_but_some",
+        "all_results_but_one",
         "delete_after_a_failure",
         "downloads",
         "share_without_the_object_port",

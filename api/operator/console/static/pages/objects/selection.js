@@ -8,6 +8,9 @@ const NOTHING = { marked: new Set(), isEverything: false };
 
 const isFolder = (key) => key.endsWith("/");
 
+// Returns a key and all folders that contain it.
+const withFolders = (key) => [key, ...[...key.matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1))];
+
 // Returns the selection of some rows. A key within one of the selected folders is left out, so that it counts once.
 export function selectionOf(rows) {
   const prefixes = rows.filter(isFolder);
@@ -35,16 +38,23 @@ export function describeSelection(bucket, { keys, prefixes, without }) {
 
 // Tracks the selected rows of the listing of `prefix`. With `isEverything`, all rows are selected, including those that
 // are not loaded, and `marked` holds the exceptions. Otherwise `marked` holds the selected rows.
+//
+// A search can show a folder together with objects in it. Such an object is selected with its folder, and taking the
+// object out of the selection takes the folder out too.
 export function useSelection(prefix, listingKey) {
   const [{ marked, isEverything }, setState] = useState(NOTHING);
   const clear = () => setState(NOTHING);
   useLayoutEffect(clear, [listingKey]);
+  const toggle = (key) => setState((known) => {
+    const others = known.marked.difference(new Set(withFolders(key)));
+    return { ...known, marked: others.size < known.marked.size ? others : others.add(key) };
+  });
   return {
     marked,
     isEverything,
     clear,
-    has: (key) => marked.has(key) !== isEverything,
-    toggle: (key) => setState((known) => ({ ...known, marked: known.marked.symmetricDifference(new Set([key])) })),
+    has: (key) => withFolders(key).some((one) => marked.has(one)) !== isEverything,
+    toggle,
     selectRows: (keys) => setState({ marked: new Set(keys), isEverything: false }),
     selectEverything: () => setState({ marked: new Set(), isEverything: true }),
     current: () => (isEverything ? { keys: [], prefixes: [prefix], without: marked } : selectionOf([...marked])),
