@@ -348,6 +348,29 @@ def folders_of_a_group(browser):
         visitor.close()
 
 
+def way_to_a_home_folder(browser):
+    """AWS's policy for home folders lets a user browse from the top of the bucket, and search only at home."""
+    Bucket("homes").put("home/fay/plan", "home/gil/plan-of-gil")
+    key, root = add_user("fay"), signed_in(browser)
+    conditions = (
+        {"StringEquals": {"s3:prefix": ["", "home/"], "s3:delimiter": "/"}},
+        {"StringLike": {"s3:prefix": "home/fay/*"}},
+    )
+    listing = {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::homes"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [listing | {"Condition": one} for one in conditions]})
+    step = {"Action": "PutUserPolicy", "UserName": "fay", "PolicyName": "home", "PolicyDocument": policy}
+    root.call("POST", "iam", json.dumps(step))
+    fay = signed_in(browser, key)
+    for link, names in (("homes", ["home/"]), ("home/", ["fay/", "gil/"]), ("fay/", ["plan"])):
+        fay.press(link, "link")
+        see_names(fay, *names)
+    fay.field("Find in all subfolders").wait_for()
+    fay.go("buckets/homes/?find=plan")
+    fay.see("You do not have permission")
+    for visitor in (root, fay):
+        visitor.close()
+
+
 def sign_out(browser):
     """The next person finds nothing of the previous one in any tab, after a sign-out and after an expiry."""
     bucket = Bucket("personal")

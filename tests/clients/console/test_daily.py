@@ -68,6 +68,7 @@ def run():
         "accents",
         "give_one_folder",
         "folders_of_a_group",
+        "way_to_a_home_folder",
         "sign_out",
     ],
 )

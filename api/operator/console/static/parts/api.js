@@ -110,8 +110,10 @@ export const objectPath = (bucket, key) => bucketPath(bucket, `/objects/${encode
 export const operatorPath = (...names) => `/operator/${names.map(encode).join("/")}`;
 export const s3Path = (bucket, key, query) => `/s3/${encode(bucket)}${key ? `/${encode(key)}` : ""}?${query}`;
 
+// Leaves out the parameters without a value. An empty `prefix` stays, as in the requests of S3 clients, because a policy
+// allows listing the top of a bucket with the condition that `s3:prefix` is empty.
 export function queryString(parameters) {
-  const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== null && value !== "");
+  const given = Object.entries(parameters).filter(([name, value]) => value !== undefined && value !== null && (value !== "" || name === "prefix"));
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
