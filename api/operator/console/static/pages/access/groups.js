@@ -165,7 +165,7 @@ export function Groups({ route, session }) {
         <section class="card">
           <h2>Roles</h2>
           <p class="muted">People who sign in through an identity provider need no user. They assume a role, and get the permissions of its policies.</p>
-          <${EntityList} loaded=${roles} kind="Role" empty="No roles yet, so nobody can sign in through an identity provider." />
+          <${EntityList} loaded=${roles} kind="Role" empty="No roles yet." />
         </section>
       `}
       ${(group ?? role) && html`<${EntityDetails} key=${(group ?? role).Arn} kind=${group ? "Group" : "Role"} entity=${group ?? role} mayChange=${mayChange} />`}
