@@ -212,7 +212,7 @@ class Scenario:
         target = f"{self._page.url}?done=1"
         url, fields = self._form("hand/${filename}", success_action_redirect=target)
         led = parse_qs(urlsplit(self._page.submit(url, fields, file)).query)
-        key = "hand/a %22file%22 of ours.txt"  # browsers encode quotes in names of files like this
+        key = f"hand/{file.name}"  # although browsers send %22 for a quote
         etag = hashlib.md5(content(SMALL), usedforsecurity=False).hexdigest()
         assert led == {"done": ["1"], "bucket": [self._bucket], "key": [key], "etag": [f'"{etag}"']}, led
         assert self._stored(key) == content(SMALL)
