@@ -24,7 +24,7 @@ PLACES = (
     "buckets/shop/?find=order",
     "buckets/shop/?deleted=1",
     "buckets/shop/?show=prices.txt",
-    "search/shop/?contains=order",
+    "search/shop/?words=order",
     "changes/shop/",
     "settings/shop",
     "timeline/shop",
@@ -65,7 +65,8 @@ FOCUS = """() => {
     const isCovered = !heights.some((y) => element.contains(document.elementFromPoint(x, y)));
     const isOutside = box.left < 0 || box.right > innerWidth;
     const isCut = element.matches("button") && (isOutside || element.scrollWidth > element.clientWidth + 1);
-    return isCovered || isCut ? `${isCut ? "cut off" : "covered"}: ${element.outerHTML.slice(0, 200)}` : "";
+    const cover = document.elementFromPoint(x, heights[0])?.outerHTML.slice(0, 80) ?? "the window's edge";
+    return isCovered || isCut ? `${isCut ? "cut off" : `covered by ${cover}`}: ${element.outerHTML.slice(0, 200)}` : "";
 }""".replace("CONTROLS", CONTROLS)
 
 UNREACHED = """(scope) => [...scope.querySelectorAll("CONTROLS")]

@@ -12,7 +12,7 @@ const MIB = 2 ** 20;
 
 const FIELDS = [
   [["tags", "Tags", { placeholder: "Such as team=sales, draft" }], ["meta", "Metadata", { placeholder: "Such as author=ann" }]],
-  [["contains", "Name contains", { placeholder: "Such as report .pdf" }], ["type", "Content type", { placeholder: "Such as image/*" }]],
+  [["words", "Name contains", { placeholder: "Such as report .pdf" }], ["type", "Content type", { placeholder: "Such as image/*" }]],
   [["larger", "Larger than, in MiB", { type: "number", min: 0, step: "any" }], ["smaller", "Smaller than, in MiB", { type: "number", min: 0, step: "any" }]],
   [["created_after", "Stored after", { type: "datetime-local" }], ["created_before", "Stored before", { type: "datetime-local" }]],
 ];
@@ -24,7 +24,8 @@ const pairsToQuery = (text) => String(new URLSearchParams(text.split(",").filter
 })));
 const mibToBytes = (text) => Math.round(text * MIB);
 const toIsoTime = (text) => new Date(text).toJSON() ?? text;
-const CONVERTERS = { tags: pairsToQuery, meta: pairsToQuery, contains: String, type: String, larger: mibToBytes, smaller: mibToBytes, created_after: toIsoTime, created_before: toIsoTime };
+const CONVERTERS = { tags: pairsToQuery, meta: pairsToQuery, words: String, type: String, larger: mibToBytes, smaller: mibToBytes, created_after: toIsoTime, created_before: toIsoTime };
+const PARAMETERS = { words: "contains" }; // A field with that name would hide the form's method `contains`.
 
 function Results({ bucket, parameters }) {
   const [{ objects, denied, cursor, error }, setFound] = useState({ objects: [], denied: 0 });
@@ -61,7 +62,7 @@ function Results({ bucket, parameters }) {
 
 export function Search({ route: { name: bucket, rest: prefix, query: given } }) {
   const [round, setRound] = useState(0);
-  const conditions = Object.keys(CONVERTERS).filter((name) => given[name]).map((name) => [name, CONVERTERS[name](given[name])]);
+  const conditions = Object.keys(CONVERTERS).filter((name) => given[name]).map((name) => [PARAMETERS[name] ?? name, CONVERTERS[name](given[name])]);
   const search = JSON.stringify([bucket, prefix, given]);
   function submit(event) {
     event.preventDefault();
