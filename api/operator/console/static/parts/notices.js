@@ -1,6 +1,6 @@
 // Toast messages at the bottom of the page. Screen readers announce them when they appear.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
+import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { Icon } from "./icons.js";
 
 const SHOWN_MS = 5000;
@@ -27,17 +27,31 @@ export const notifyError = (error) => {
   if (error.name !== "AbortError" && error.status !== 401) notify(error.message, "bad");
 };
 
+// Moves the messages to the top of the window while they would cover the control that has the focus.
+function avoidFocus(messages) {
+  messages.classList.remove("raised");
+  const [own, focused] = [messages, document.activeElement].map((element) => element.getBoundingClientRect());
+  const overlaps = own.top < focused.bottom && focused.top < own.bottom && own.left < focused.right && focused.left < own.right;
+  if (overlaps && focused.top > innerHeight / 2 && !messages.contains(document.activeElement)) messages.classList.add("raised");
+}
+
 // Renders the toast messages. Each open dialog renders them too, because it covers the page. A dialog omits messages
 // from before it opened, which would hide its buttons.
 export function Notices() {
   const [shown, setShown] = useState(notices);
   const [earlier] = useState(lastId);
+  const element = useRef();
   useEffect(() => {
+    const onKey = () => avoidFocus(element.current);
     watchers.add(setShown);
-    return () => watchers.delete(setShown);
+    document.addEventListener("keyup", onKey);
+    return () => {
+      watchers.delete(setShown);
+      document.removeEventListener("keyup", onKey);
+    };
   }, []);
   return html`
-    <div class="notices" role="status" aria-live="polite">
+    <div class="notices" role="status" aria-live="polite" ref=${element}>
       ${shown.filter(({ id }) => id > earlier).map(({ id, text, kind, retry }) => html`
         <div key=${id} class="notice ${kind}">
           <${Icon} name=${kind === "bad" ? "alert" : "check"} />
