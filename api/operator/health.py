@@ -159,9 +159,9 @@ class HealthChecker:
             return reason
         if check == "read":
             return None if self._nodes.up() else "this process cannot reach any disk"
-        reason = await self._why_writes_fail(found)
+        failure = await self._why_writes_fail(found)
         is_starting = os.path.exists(self._steps_deferred)  # noqa: ASYNC240 - as above
-        return reason or ("the cluster is still starting up" if is_starting else None)
+        return failure or ("the cluster is still starting up" if is_starting else None)
 
     async def _why_writes_fail(self, space: SpaceInfo) -> str | None:
         if too_few := self._nodes.too_few_disks_error(space, self._scheme):

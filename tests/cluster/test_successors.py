@@ -1,6 +1,5 @@
 """Only the cluster that a recovery has made from another one counts as its successor."""
 
-import secrets
 from datetime import UTC, datetime
 
 from cluster.identity import CA_NAME_PREFIX
@@ -22,7 +21,7 @@ def test_a_successor_is_recognized_also_after_a_rotation_of_the_key():
 
 def test_no_other_cluster_is_taken_for_a_successor():
     others = (
-        secrets.token_hex(16),
+        "0123456789abcdef" * 2,
         OLD,
         make_successor_id("1" * 32, KEYS),
         make_successor_id(OLD, ClusterKeys(b"b" * 32)),

@@ -1,4 +1,4 @@
-"""`trilith mc-alias`, from which the script `cluster/image/mc` gets the alias `local` of MinIO's client."""
+"""The hidden command from which the script `cluster/image/mc` gets the alias `local` of MinIO's client."""
 
 import os
 

@@ -77,11 +77,11 @@ def test_the_ranges_of_parts_are_the_bytes_of_the_range(sizes: list[int], data: 
     assert all(part.start < part.stop <= part.size == dict(body.parts)[part.number] for part in found)
     version = Version(1, 0, len(content), "", "", body)
     assert parts_count(version) == len(sizes)
-    for number, _ in body.parts:
-        span = byte_range_of_part(version, number)
+    for position, (number, _) in enumerate(body.parts, 1):
+        span = byte_range_of_part(version, position)
         assert span is not None
         assert content[span.start : span.stop] == [byte for byte in content if byte[0] == number]
-    assert byte_range_of_part(version, 2) is None
+    assert byte_range_of_part(version, len(sizes) + 1) is None
 
 
 def test_the_first_part_of_an_object_without_parts_is_the_whole() -> None:

@@ -9,6 +9,7 @@ from api.steward import jobs
 from tests.api.cli.served import commands
 from tests.api.core.inventory.site import ONE, configuration, inventory_site
 from tests.api.operator.administrators import root_of, statement
+from tests.api.protocols.s3.permissions.users import root_of as s3_client
 from tests.api.whole_cluster import refused
 
 
@@ -51,7 +52,10 @@ async def test_the_steward_makes_the_report_that_the_command_asks_for(monkeypatc
         manifest = (await trilith("inventory", "run", "default")).stdout.strip()
         assert json.loads((await trilith("cat", manifest)).stdout)["fileSchema"] == "Bucket, Key, ETag"
         assert f"newest report: {manifest}, 1 object\n" in (await trilith("inventory", "list", "default")).stdout
-        await trilith("bucket", "remove", "reports", "--recursive", "--force")
+        assert "BucketInUse" in (await trilith("bucket", "remove", "reports", "--recursive", "--force", code=1)).stderr
+        assert (await trilith("cat", manifest)).stdout
+        await trilith("rm", "-r", "reports")
+        assert (await s3_client(cluster)("DELETE", "/reports")).status == 204
         assert "'reports' does not exist" in (await trilith("inventory", "run", "default", code=1)).stderr
         await trilith("inventory", "remove", "default")
         await trilith("inventory", "remove", "default", code=3)

@@ -59,6 +59,7 @@ from tests.api.core.inventory.site import configuration
 from tests.api.operator.console.signed_in import Browser
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, parse_command, spread, watched, watching
+from tests.api.protocols.s3.permissions.users import root_of
 from tests.api.steward.host_sync.hosts import settle, three_hosts
 from tests.api.steward.replication.sites import document, rule, two_sites
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
@@ -366,7 +367,7 @@ async def the_destination_of_an_inventory_is_gone(_patch):
     async with watched(stewards=1) as w:
         await w.cluster.put("/buckets/reports")
         await send(w, "PUT", "/buckets/default/inventories/one", configuration())
-        await w.cluster.call("DELETE", "/buckets/reports")
+        assert (await root_of(w.cluster)("DELETE", "/reports")).status == 204
         await w.cluster.start("steward-1")
         yield w
 
