@@ -246,6 +246,19 @@ def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True)
     return os.stat_result((found.st_mode, *numbers, found.st_nlink, USER, USER, found.st_size, *times, *blocks))
 
 
+def save_inode_numbers() -> list[tuple[int, int, int, int]]:
+    """Return the real device and inode of each file on a simulated drive, with its simulated inode and device."""
+    return [(*real, *numbers) for real, numbers in _simulated_inode_numbers.items() if numbers[1]]
+
+
+def restore_inode_numbers(saved: list[tuple[int, int, int, int]]) -> None:
+    """Give the files the numbers that an earlier real process has saved. Otherwise they would look like copies."""
+    _simulated_inode_numbers.update({one[:2]: one[2:] for one in saved})
+    highest = max((one[2] for one in saved), default=0)
+    while next(_serials) < highest:
+        pass
+
+
 class CallbackStream(io.BytesIO):
     """A writable stream that passes all data to a callback."""
 

@@ -29,7 +29,7 @@ import trio
 from api.runtime.http.timestamps import iso_time
 from api.steward.catch_up import first_full_round_s
 from chaos.harness.http_client import Connection, Response
-from chaos.sim.machine.files import DRIVES
+from chaos.sim.machine.files import DRIVES, restore_inode_numbers, save_inode_numbers
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import EPOCH_S, WORLD
 from chaos.sim.simulate_whole import SeedResult
@@ -80,6 +80,7 @@ class _Progress:
     scrub_date_ms: int = 0
     scrubbed_s: float = EPOCH_S
     periods: list[_Period] = field(default_factory=list)
+    inode_numbers: list[tuple[int, int, int, int]] = field(default_factory=list)
     result: SeedResult | None = None
 
 
@@ -99,6 +100,7 @@ class Year:
             self._progress = msgspec.json.decode(_PROGRESS_FILE.read_bytes(), type=_Progress)
         if (earlier := self._progress.result) is not None:
             WORLD.now = self._progress.now
+            restore_inode_numbers(self._progress.inode_numbers)
             WORLD.random.seed(earlier.digest)
             cluster.transcript.continue_after(earlier)
         self._rng = Random(f"{cluster.seed} day {self._progress.days_done}")
@@ -145,6 +147,7 @@ class Year:
 
     def _continue_in_new_process(self) -> NoReturn:
         self._progress.now, self._progress.result = WORLD.now, self._cluster.transcript.result()
+        self._progress.inode_numbers = save_inode_numbers()
         _PROGRESS_FILE.write_bytes(msgspec.json.encode(self._progress))
         posix._exit(CONTINUE_EXIT_CODE)
 
