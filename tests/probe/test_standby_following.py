@@ -6,9 +6,13 @@ import shutil
 import time
 
 import pytest
+import trio
 
 from api.operator.standby import follower
+from api.operator.standby.content import StandbyContent
 from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import replace_attributes
+from cluster.errors import Unavailable
 from cluster.limits import MIB, Limits
 from tests.driver.commands import wait
 from tests.driver.standbys import (
@@ -185,6 +189,30 @@ def test_a_full_standby_becomes_current_once_the_primary_has_deleted_the_cause(s
     assert "incomplete" not in promote_without_primary(first, second)
     assert_objects(second.http, bodies)
     assert "leaver" not in second.run("user", "list")
+
+
+@pytest.mark.parametrize("full_s", [0, 5], ids=["between two reports of the disk", "in a report of the disk"])
+def test_a_standby_continues_soon_if_space_returns_right_after_a_refusal(site, full_s):
+    first, second = start_pair(site)
+    wait_until_caught_up(second)
+    drive, ensure, refusals = second.drives[0], StandbyContent.ensure, []
+
+    async def refuse_once(content, chunks, **options):
+        if refusals or not chunks:
+            return await ensure(content, chunks, **options)
+        free_bytes, drive.free_bytes = drive.free_bytes, 100 * MIB
+        await trio.sleep(full_s)
+        drive.free_bytes = free_bytes
+        refusals.append(Unavailable("TooFewDisks", "the disk is full", detail={"is_full": True}))
+        raise refusals[0]
+
+    replace_attributes(StandbyContent, ensure=refuse_once)
+    bodies = {"new": site.put("new", MIB)}
+    time.sleep(full_s + 25)
+    assert refusals
+    assert standby_facts(second)["state"] == "current"
+    assert "incomplete" not in promote_without_primary(first, second)
+    assert_objects(second.http, bodies)
 
 
 @pytest.mark.parametrize("is_log_kept", [True, False])

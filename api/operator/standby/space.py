@@ -23,6 +23,7 @@ from api.operator.standby.content import StandbyContent
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import LOOKED_UP_IDS_MAX, FindReferenced
 from api.operator.standby.replica import Progress, ReplicaFiles
+from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -32,8 +33,9 @@ from metaraft.protocol.queries.chunks import ListedChunk
 PAUSE_S_MIN = 10.0
 """The minimum time between two passes over all files. A long pass is followed by a pause of four times its length."""
 
-_RETRY_S = 300.0
-"""How long chunks that did not fit are not fetched again, unless the free space grows."""
+_RETRY = Backoff(5.0, 300.0)
+"""How long chunks that did not fit are not fetched again, unless the free space grows. The first wait is short, because
+the disks do not report a shortage that begins and ends between two of their reports."""
 
 _log = get_logger("standby")
 
@@ -65,7 +67,7 @@ class SpaceReclaimer:
         self._content = content
         self._next_pass_at = -math.inf
         self._needs_space = False  # whether step 1 has not helped, and nothing was stored since
-        self._skips_until = 0
+        self._skips_until = self._refusals = 0
         self._refused, self._least_free, self._retry_at = set[bytes](), math.inf, -math.inf
 
     async def ensure(self, chunks: Sequence[ListedChunk], *, renews: bool = False) -> dict[bytes, str]:
@@ -81,9 +83,10 @@ class SpaceReclaimer:
             except Unavailable as error:
                 if not self._is_full(error):
                     raise
-                self._refused, self._least_free, self._retry_at = ids, math.inf, trio.current_time() + _RETRY_S
+                self._refused, self._least_free, self._refusals = ids, self._free_bytes(), self._refusals + 1
+                self._retry_at = trio.current_time() + _RETRY.delay_after_failures(self._refusals)
             else:
-                self._needs_space, self._retry_at = False, -math.inf
+                self._needs_space, self._retry_at, self._refusals = False, -math.inf, 0
                 return faults
         await self.free_space(chunks)
         raise Unavailable("StandbyFull", "its drives are full; add a drive, or delete data at the primary")
@@ -92,8 +95,11 @@ class SpaceReclaimer:
         has_full_disk = any(one.status and one.status.state == "full" for one in self._replica.admin.nodes.status())
         return error.code == "TooFewDisks" and bool(has_full_disk or (error.detail or {}).get("is_full"))
 
+    def _free_bytes(self) -> int:
+        return sum(one.status.bytes_free for one in self._replica.admin.nodes.status() if one.status)
+
     def _would_fail_again(self, ids: set[bytes]) -> bool:
-        free = sum(one.status.bytes_free for one in self._replica.admin.nodes.status() if one.status)
+        free = self._free_bytes()
         self._least_free = min(self._least_free, free)
         return trio.current_time() < self._retry_at and self._refused <= ids and free < self._least_free + MIB
 
