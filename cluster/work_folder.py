@@ -34,6 +34,7 @@ logs are there too.
 
 LOCK_FILE = "supervisor.lock"
 PID_FILE = "supervisor.pid"
+SERVING_SUFFIX = ".serving"  # of a member's file that is valid for one run of the supervisor
 
 HOME_LINK = "home"
 

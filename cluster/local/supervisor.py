@@ -77,7 +77,13 @@ from cluster.process import (
 )
 from cluster.tasks import move_on_after_unfrozen_time
 from cluster.twin_files import FORMAT_NAME, duplicate_file_paths
-from cluster.work_folder import LOCK_FILE, is_work_folder, persistent_cluster_folder, work_folder_if_running
+from cluster.work_folder import (
+    LOCK_FILE,
+    SERVING_SUFFIX,
+    is_work_folder,
+    persistent_cluster_folder,
+    work_folder_if_running,
+)
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
@@ -237,6 +243,8 @@ def hold_supervisor_pid_file(run: Path) -> Iterator[None]:
     finally:
         with contextlib.suppress(OSError):  # the drive may have failed
             remove_pid(run / PID_FILE)
+            for marker in run.glob(f"*{SERVING_SUFFIX}"):
+                marker.unlink()
         if before is not signal.SIG_IGN:
             signal.signal(signal.SIGUSR1, before)
 

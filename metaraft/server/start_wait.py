@@ -19,7 +19,7 @@ from cluster.errors import Unavailable
 from cluster.process import read_pid
 from cluster.rpc.server import Reply, Request
 from cluster.tasks import in_thread
-from cluster.work_folder import PID_FILE, RUN_NAME
+from cluster.work_folder import PID_FILE, RUN_NAME, SERVING_SUFFIX
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import StartState, encode
 from metaraft.protocol.queries.chunks import SpaceFound
@@ -137,7 +137,7 @@ class StartMarker:
     """
 
     def __init__(self, base: str, member: str) -> None:
-        self._file, pid_file = Path(base, RUN_NAME, f"{member}.serving"), Path(base, RUN_NAME, PID_FILE)
+        self._file, pid_file = Path(base, RUN_NAME, member + SERVING_SUFFIX), Path(base, RUN_NAME, PID_FILE)
         self._supervisor = ""
         with suppress(OSError):
             if pid := read_pid(pid_file):

@@ -503,7 +503,7 @@ def test_writes_after_a_lifted_fence_are_not_discarded_silently_when_the_log_lac
     first, second = start_pair(site, limits=SHORT_LOG)
     first.run("settings", "set", "mirror.enabled=false")
     second.run("standby", "promote", "--yes")
-    first.run("standby", "remove", "second", "--force")
+    wait(lambda: "HandoverUnderWay" not in first.run("standby", "remove", "second", "--force", code=None), pause_s=1)
     first.wait_ok()
     for _ in range(200):
         site.put("inline", 4000)
