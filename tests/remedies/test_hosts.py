@@ -98,6 +98,7 @@ def test_a_member_is_from_a_fork(site):
         for node in nodes:
             node.rename(site.folder / f"fork-{node.name}")
             (site.folder / f"original-{node.name}").rename(node)
+    site.run("resume", "--yes")  # the server runs on a copy
     site.wait_ok()
     site.put("of-the-original")
     with site.stopped():

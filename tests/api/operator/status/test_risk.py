@@ -224,6 +224,6 @@ def test_no_host_may_stop_while_objects_wait_to_leave_their_single_copy():
 
 @pytest.mark.simulated
 def test_a_scan_counts_the_chunks_that_are_down_to_one_replica_as_fragile():
-    site, drives = large_server(drives=2, timings={"absent_after_s": 20})
-    unplug(site, drives[1])
+    site, _ = large_server(drives=2, timings={"absent_after_s": 20})
+    site.run("process", "stop", "chunk-2", "--force")  # without its drive, the scan could record nothing
     wait(lambda: (site.status().get("repair") or {}).get("fragile") == 20)
