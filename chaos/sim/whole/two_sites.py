@@ -205,6 +205,9 @@ class TwoSites:
         """Return the standby to an older copy of its drives."""
         self._record("older copy of the standby")
         site = self._standby
+        # A copy from before the first start would need a new token, because a token works once.
+        if read_standby_record(site.server.folder) is None:
+            await self._until("the standby does not connect", self._has_connected)
         site.cut_power()
         copies = {drive: drive.copy_contents() for drive in site.server.drives}
         site.boot()
