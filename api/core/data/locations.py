@@ -142,14 +142,20 @@ async def _add_unlisted_disks(
     context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
 ) -> list[tuple[bytes, ...]]:
     """Given the id of each chunk or fragment file and the disks that the metadata lists for it, return these disks
-    followed by any other disks that have the file."""
+    followed by any other disks that have the file.
+
+    If no disk is listed for a file, as just after a promotion, the disks that did not respond are added last. They may
+    have it, so a read that finds no other copy fails as unavailable, not as corrupt.
+    """
     wanted = {
         node: [one for one, holders in files if node.disk_id not in holders]
         for node in context.nodes.responding_daemons()
     }
     found = await find_replicas(wanted, trio.current_time() + context.timings.slow_replica_s, context.space)
+    silent = tuple(disk_id for disk_id in context.nodes.disks_in_use() if disk_id not in found)
     return [
         (*holders, *(disk_id for disk_id, ids in found.items() if one in ids and disk_id not in holders))
+        + (() if holders else silent)
         for one, holders in files
     ]
 

@@ -224,6 +224,10 @@ class Nodes:
         """Return the names of the daemons that are down, or whose disk is not in use."""
         return [node.name for node in self._nodes.values() if not self._is_up(node)]
 
+    def disks_in_use(self) -> list[bytes]:
+        """Return the ids of the disks that are in use, whether or not their daemons are up."""
+        return [disk_id for disk_id, node in self._nodes.items() if node.name not in self._unused]
+
     def responding_daemons(self) -> list[ChunkClient]:
         """Return the daemons that are up and have recently answered a poll.
 

@@ -330,6 +330,26 @@ async def test_a_disk_that_the_row_does_not_name_serves_the_last_replica(tmp_pat
         assert await w.fetch(found) == data
 
 
+async def test_a_chunk_without_listed_disks_is_unavailable_while_a_disk_is_down(tmp_path: Path) -> None:
+    async with running_daemons(tmp_path) as w:
+        data = random_bytes(MIB)
+        found = await w.store(data)
+        await until(lambda: len(w.meta.chunks[only(found)].holders) == 3)  # the last disk is listed late
+        found.holders[only(found)] = ()
+        w.meta.chunks[only(found)] = Chunk(MIB, 1, None, ())
+        for number in (0, 1):
+            w.chunk_file(number, only(found)).unlink()
+        assert await w.fetch(found) == data
+        await w.stop(2)
+        with raises_code(Unavailable, "NoCopyReached"):
+            await w.fetch(found)
+        w.chunk_file(2, only(found)).unlink()
+        await w.start(2)
+        await until(lambda: len(w.nodes.responding_daemons()) == 3)
+        with raises_code(Corrupt, "NoGoodCopy"):
+            await w.fetch(found)
+
+
 async def test_without_the_metadata_only_the_known_holders_are_tried(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         found = await store_everywhere(w, random_bytes(MIB))
