@@ -69,7 +69,6 @@ class KeyReloader:
             _log.info("cluster_keys_read", keys=len(cluster_keys))
         if found != self._recorded_versions:
             await self._record_loaded_key_versions(found)
-            self._recorded_versions = found
         if self._keyring.undecryptable:
             await self._retry_decrypting_secret_key(self._keyring.undecryptable)
         return CHECK_S
@@ -89,8 +88,8 @@ class KeyReloader:
     async def _record_loaded_key_versions(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(record_loaded_keys, self._config, self.name, used)
-        # The process can still serve if it fails to record which key versions it has loaded, but key rotation commands
-        # wait for that record.
+            self._recorded_versions = used
+        # The process can still serve without this record. Key rotation commands wait for it, so the next check retries.
         except OSError as error:
             _log.warning("key_versions_not_noted", reason=str(error))
 

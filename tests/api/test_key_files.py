@@ -1,5 +1,6 @@
 """The root key's secret and the cluster keys can be replaced while API processes run."""
 
+import errno
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
+from structlog.testing import capture_logs
 
 from api.cli.main import main
 from api.cli.users import cluster_key
@@ -98,6 +100,22 @@ async def following(node: Node) -> AsyncIterator[None]:
         await nursery.start(node.updates.run, WorkerStates())
         yield
         nursery.cancel_scope.cancel()
+
+
+async def test_loaded_keys_are_recorded_once_a_full_drive_has_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_args: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    node = Node(tmp_path, FakeMetadata())
+    async with following(node):
+        with monkeypatch.context() as patch, capture_logs() as logs:
+            patch.setattr("api.key_files.record_loaded_keys", full)
+            write_cluster_keys(node.config.path("cluster.key"), ClusterKeys(NEW))
+            await until(lambda: any(one["event"] == "key_versions_not_noted" for one in logs))
+            assert key_files.apis_with_outdated_keys(node.config) == ["api-1"]
+        await until(lambda: not key_files.apis_with_outdated_keys(node.config))
 
 
 async def test_the_root_secret_is_replaced_without_refusing_either(
