@@ -42,7 +42,8 @@ export function Notices() {
   const [earlier] = useState(lastId);
   const element = useRef();
   useEffect(() => {
-    const onKey = () => avoidFocus(element.current);
+    const messages = element.current; // the ref is cleared before the listener is removed
+    const onKey = () => avoidFocus(messages);
     watchers.add(setShown);
     document.addEventListener("keyup", onKey);
     return () => {
