@@ -140,19 +140,25 @@ def offline(visitor):
 
 @contextmanager
 def writes(visitor):
-    """Count the requests of the page that have changed something."""
-    counts = Counter()
+    """Count the requests of the page that may have changed something. A page may not wait for the response."""
+    counts, sent = Counter(), []
 
-    def count(response):
-        request = response.request
-        if request.method != "GET" and response.ok:
-            body = (request.post_data_buffer or b"").decode(errors="replace")
-            if not re.search(r'/plan\b|/access/check|"Action":"(Get|List)', request.url + body):
-                counts[request.method, request.url, body] += 1
+    def add(request):
+        sent.append(request)
 
-    visitor.page.on("response", count)
+    def drop_refused(response):
+        if not response.ok and response.request in sent:
+            sent.remove(response.request)
+
+    visitor.page.on("request", add)
+    visitor.page.on("response", drop_refused)
     yield counts
-    visitor.page.remove_listener("response", count)
+    visitor.page.remove_listener("request", add)
+    visitor.page.remove_listener("response", drop_refused)
+    for request in sent:
+        body = (request.post_data_buffer or b"").decode(errors="replace")
+        if request.method != "GET" and not re.search(r'/plan\b|/access/check|"Action":"(Get|List)', request.url + body):
+            counts[request.method, request.url, body] += 1
 
 
 class Run:
