@@ -223,9 +223,13 @@ async def test_a_corrupt_member_is_skipped_and_a_cluster_of_one_has_no_snapshot(
         await fill(client, 50)
         await until(client.status, equal_rows)
         store = members.running[1].store
-        with store._env.begin(write=True) as txn:  # one bit of a row
-            key, value = next((key, value) for key, value in txn.cursor() if key[0] == Kind.VERSION)
-            txn.put(key, value[:-1] + bytes([value[-1] ^ 1]))
+        txn, rows = store._tracker.begin(store._set_hash)
+        key, value = next((bytes(key), bytes(value)) for key, value in txn.cursor() if key[0] == Kind.VERSION)
+        rows.put(key, b"changed")  # tells the tracker which pages change
+        txn.put(key, value[:-1] + bytes([value[-1] ^ 1]))  # one bit of a row
+        store._tracker.confirm(rows, commits=True)
+        store._tracker.commit(txn)  # the pages match their checksums, so only a read of this row fails
+        assert await store.read(lambda other: other.get(key + b"x")) is None
         with pytest.raises(Corrupt, match="is not what its checksum says"):
             await saved(members, tmp_path / "file")
         assert names_in(tmp_path) == []
