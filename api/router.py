@@ -24,7 +24,6 @@ from hypercorn.typing import HTTPScope
 from api.core.operations.permissions.links import LINK_PARAMETER
 from api.operator.minio.admin.dialect import AdminDialect
 from api.protocols.iam.dialect import is_iam_or_sts_request
-from api.protocols.rest.transactions_schema import PATH as TRANSACTIONS_PATH
 from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.protocol.address import bucket_of_host
@@ -32,6 +31,7 @@ from api.protocols.s3.share_links import ShareLinkHandler
 from api.protocols.s3.website import WebsiteDialect
 from api.runtime.http.messages import Request, Response
 from cluster.errors import TrilithError
+from trilith._protocol.transactions_schema import PATH as TRANSACTIONS_PATH
 
 _REST_AUTH_SCHEMES = frozenset({"basic", "bearer", "trilith"})
 _TRANSACTIONS = TRANSACTIONS_PATH.encode()

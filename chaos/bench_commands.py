@@ -555,7 +555,7 @@ def measure_distance(
 
     Needs root, iproute2 and /dev/net/tun.
     """
-    if checkout is not None and not (checkout / "trilith.py").is_file():
+    if checkout is not None and not (checkout / "pytest_trilith.py").is_file():
         raise click.UsageError(f"{checkout} is not a checkout of Trilith.")
     size, round_trip_s = object_mib * MIB, round_trip_ms / 1000
     rates = distance.run(folder, source=checkout, size=size, round_trip_s=round_trip_s, rounds=rounds)
@@ -682,7 +682,7 @@ def measure_overload(seconds: float) -> None:
 
 
 def _validate_source_tree(_context: click.Context, _option: click.Parameter, folder: Path | None) -> Path | None:
-    if folder is not None and not (folder / "trilith.py").is_file():
+    if folder is not None and not (folder / "pytest_trilith.py").is_file():
         raise click.UsageError(f"{folder} is not a source tree of Trilith")
     return folder
 

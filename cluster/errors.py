@@ -1,112 +1,42 @@
-"""The four kinds of errors, classified by what the caller may do next. No other errors cross a layer boundary:
-
-* `Refused`: the request is wrong or not allowed; the same request will be refused again.
-* `Unavailable`: the operation did not happen, and may succeed later or on another node.
-* `OutcomeUnknown`: the operation may have happened; retry it only with the same idempotency key.
-* `Corrupt`: stored bytes do not match their name or checksum; quarantine and repair them.
-
-Every error has a `code`, which is a stable CamelCase word for clients to match. Its message states what was wrong, the
-value and what is allowed. If a limit caused the error, the error also carries that limit.
-"""
+"""The errors of the server: the four kinds of `trilith._errors`, and their translation between layers."""
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
-from typing import Any, ClassVar, Literal
+from contextlib import contextmanager
 
-import msgspec
+from trilith._errors import (
+    UNDECODABLE,
+    Corrupt,
+    Kind,
+    OutcomeUnknown,
+    Refused,
+    TrilithError,
+    Unavailable,
+    WireError,
+    suppress_refused,
+)
 
-type Kind = Literal["refused", "unavailable", "outcome_unknown", "corrupt"]
-
-
-UNDECODABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""The errors that msgspec (0.22) may raise for untrusted bytes. Text that is not UTF-8 causes UnicodeDecodeError, and
-deep nesting causes RecursionError."""
+__all__ = [
+    "UNDECODABLE",
+    "Corrupt",
+    "FatalProcessError",
+    "Kind",
+    "OutcomeUnknown",
+    "Refused",
+    "TrilithError",
+    "Unavailable",
+    "WireError",
+    "error_from_wire",
+    "suppress_refused",
+    "suppress_unavailable",
+    "translate_refusal",
+]
 
 
 class FatalProcessError(Exception):
     """A fatal error after which the process must exit. Servers never treat it as the failure of a single connection."""
 
 
-class WireError(msgspec.Struct, frozen=True, array_like=True):
-    """An error as encoded in an RPC error frame."""
-
-    kind: Kind
-    code: str
-    message: str
-    retry_after_s: float | None = None
-    limit: dict[str, int | float | str] | None = None
-    detail: dict[str, str] | None = None
-
-
-class TrilithError(Exception):
-    """The base class of the four kinds of errors. It is never raised directly.
-
-    `limit` maps the names of limits to their values. `detail` holds machine-readable fields, such as the leader's slot.
-    """
-
-    kind: ClassVar[Kind]
-
-    def __init__(
-        self,
-        code: str,
-        message: str,
-        *,
-        retry_after_s: float | None = None,
-        limit: dict[str, int | float | str] | None = None,
-        detail: dict[str, str] | None = None,
-    ) -> None:
-        super().__init__(message)
-        self.code = code
-        self.message = message
-        self.retry_after_s = retry_after_s
-        self.limit = limit
-        self.detail = detail
-
-    def to_wire(self) -> WireError:
-        """Convert the error to the value that an RPC error frame carries."""
-        return WireError(self.kind, self.code, self.message, self.retry_after_s, self.limit, self.detail)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        raise TypeError("errors must be sent as WireError values and cannot be pickled")
-
-
-class Refused(TrilithError):
-    """The request is wrong or not allowed: never retry it unchanged."""
-
-    kind = "refused"
-
-
-class Unavailable(TrilithError):
-    """The operation did not happen. The caller may retry later or on another node, with any idempotency key."""
-
-    kind = "unavailable"
-
-
-class OutcomeUnknown(TrilithError):
-    """The operation may or may not have happened. The caller may retry only with the same idempotency key."""
-
-    kind = "outcome_unknown"
-
-
-class Corrupt(TrilithError):
-    """Stored bytes failed verification. They must be quarantined and repaired, and never served."""
-
-    kind = "corrupt"
-
-
 _KINDS: dict[Kind, type[TrilithError]] = {kind.kind: kind for kind in (Refused, Unavailable, OutcomeUnknown, Corrupt)}
-
-
-class suppress_refused(AbstractContextManager[None, bool]):  # noqa: N801 - named like `contextlib.suppress`
-    """A context manager that suppresses Refused errors with one of the given codes."""
-
-    _kind: ClassVar[type[TrilithError]] = Refused
-
-    def __init__(self, *codes: str) -> None:
-        self._codes = codes
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
-        return isinstance(error, self._kind) and error.code in self._codes
 
 
 class suppress_unavailable(suppress_refused):  # noqa: N801

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module
 
 _LAZY_PACKAGES = sys.stdlib_module_names | {
-    *("api", "chunkd", "cluster", "metaraft"),
+    *("api", "chunkd", "cluster", "metaraft", "trilith"),
     *("click", "msgspec", "pysyncobj", "rich", "structlog", "trio"),
     *("flask", "hypercorn", "jinja2", "quart", "quart_trio", "werkzeug"),
 }

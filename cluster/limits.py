@@ -6,9 +6,10 @@
 
 import msgspec
 
-KIB = 1024
-MIB = 1024 * KIB
-GIB = 1024 * MIB
+from trilith._protocol.limits import GIB as GIB  # noqa: PLC0414 - re-exported
+from trilith._protocol.limits import KIB as KIB  # noqa: PLC0414
+from trilith._protocol.limits import MIB as MIB  # noqa: PLC0414
+from trilith._protocol.limits import UPLOAD_PARTS_MAX as UPLOAD_PARTS_MAX  # noqa: PLC0414
 
 BLOCK_BYTES = 64 * KIB
 """The unit of verification in a chunk. Reading a range of 1 KiB requires hashing one block, not all 8 MiB."""
@@ -43,8 +44,6 @@ KEY_BYTES_MAX = 1024
 LIST_LIMIT_MAX = 1000
 """The maximum number of entries in one listing page (S3: ListObjectsV2, max-keys)."""
 
-UPLOAD_PARTS_MAX = 10_000
-"""The highest part number, and so the maximum number of parts (S3: Amazon S3 multipart upload limits)."""
 
 DRIVE_WAIT_S = 45.0
 """How long a request waits for a stalled drive if no other drive can do the work.

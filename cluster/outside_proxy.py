@@ -9,13 +9,13 @@ import contextlib
 import ipaddress
 import os
 from base64 import b64encode
-from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 lazy from urllib.request import getproxies_environment
 
 import msgspec
 
 from cluster.errors import Refused
+from trilith._proxy import Proxy as Proxy  # noqa: PLC0414 - re-exported
 
 _PROXY_URL_FORM = "http://[USER:PASSWORD@]HOST:PORT"
 """The form of a proxy URL. Messages show this instead of the actual URL, which may contain a password."""
@@ -40,19 +40,6 @@ class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
             if self.proxy and _parse_proxy_url(self.proxy) is None
             else None
         )
-
-
-class Proxy(NamedTuple):
-    """An HTTP proxy, and the headers that authenticate to it."""
-
-    host: str
-    port: int
-    headers: dict[str, str]
-
-    @property
-    def header_lines(self) -> str:
-        """The proxy's authentication headers, formatted as HTTP header lines."""
-        return "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
 
 
 _settings = OutboundConfig()

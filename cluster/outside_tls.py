@@ -1,42 +1,14 @@
 """TLS for connections to services outside the cluster, such as another store, an issuer or a webhook.
 
-Any certificate that curl accepts is accepted here. Connections between nodes do not use this module: they trust only
-the cluster's own CA (`cluster.identity`).
+Connections between nodes do not use this module: they trust only the cluster's own CA (`cluster.identity`).
 """
 
-import contextlib
-import os
 import ssl
-import sys
 
 from cluster.outside_proxy import additional_ca_files
-
-_BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
-"""The environment variables that specify additional CA bundles. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
-
-_SYSTEM_BUNDLES = (
-    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch
-    "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora, RHEL
-    "/etc/ssl/ca-bundle.pem",  # SUSE
-)
-"""The locations of the system's CA bundle. A Python from conda or uv has its own OpenSSL, which may not find it."""
+from trilith._tls import verifying_tls_context
 
 
 def outbound_tls_context(ca_file: str | None = None) -> ssl.SSLContext:
-    """Return a TLS client context that verifies the server's certificate and name. Blocks, because it reads files.
-
-    With `ca_file`, only the CAs in that file are trusted. Otherwise the CAs come from the system, the usual environment
-    variables and `outbound.ca_folder`. Raises OSError if `ca_file` cannot be used.
-    """
-    context = ssl.create_default_context(cafile=ca_file or None)
-    # By default Python requires key identifiers and key usages, which many private CAs omit.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
-    if not ca_file:
-        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES} | {*additional_ca_files()}
-        if not os.environ.get("SSL_CERT_FILE"):
-            bundles.update(["/etc/ssl/cert.pem"] if sys.platform == "darwin" else _SYSTEM_BUNDLES)
-        for bundle in filter(None, bundles):
-            with contextlib.suppress(OSError):  # skip an unusable bundle, as OpenSSL does for SSL_CERT_FILE
-                context.load_verify_locations(bundle)
-    return context
+    """Return a `verifying_tls_context` that also trusts the CAs in `outbound.ca_folder`, unless `ca_file` is given."""
+    return verifying_tls_context(ca_file, additional_ca_files())

@@ -18,6 +18,7 @@ from typing import Any
 from cluster.config import Address, ApiConfig, TcpAddress
 from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
+from trilith._addresses import is_loopback as is_loopback  # noqa: PLC0414 - re-exported
 
 _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
@@ -98,14 +99,6 @@ def refuse_insecure_listen(node: ApiConfig, listen: str) -> None:
         f"{listen} is not a loopback address, and keys would cross the network unencrypted: set tls_cert and tls_key "
         "in cluster.toml, or insecure_listen = true (--insecure-listen)",
     )
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach the address."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def routable_host_of(location: Address) -> str:

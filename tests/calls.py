@@ -12,7 +12,7 @@ import trio
 import api
 
 ROOT = f"{Path(api.__file__).parents[1]}/"
-PRODUCT = tuple(f"{ROOT}{package}/" for package in ("api", "chunkd", "cluster", "metaraft"))
+PRODUCT = tuple(f"{ROOT}{package}/" for package in ("api", "chunkd", "cluster", "metaraft", "trilith"))
 
 
 class TaskCalls(trio.abc.Instrument):

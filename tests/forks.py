@@ -37,7 +37,7 @@ CHECKOUT = str(Path(__file__).parents[1])
 _COMMAND = str(Path(sys.executable).with_name("trilith"))
 _MAIN = ([_COMMAND], [sys.executable, "-P", "-m", "api.cli.main"], [sys.executable, "-m", "trilith"])
 _SERVING = {"up", "server", "autojoin", "edge"}
-_PACKAGES = ("api", "chunkd", "cluster", "metaraft")
+_PACKAGES = ("api", "chunkd", "cluster", "metaraft", "trilith")
 _NOT_IMPORTED = re.compile(r"windows|completion|ldap|kafka|amqp|nats|exporter|api\.cli\.main$")
 """These modules need an extra or another system, or their import does something."""
 

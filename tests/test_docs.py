@@ -17,11 +17,11 @@ from cluster.local.common_settings import COMMON_SETTINGS
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 PAGES = [*sorted(ROOT.glob("*.md")), *MANUAL]
-PRODUCT = ("api", "chunkd", "cluster", "metaraft")
+PRODUCT = ("api", "chunkd", "cluster", "metaraft", "trilith")
 CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
 
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
-_FILE = re.compile(r"`((?:api|chaos|chunkd|cluster|docs|metaraft|tests)/[\w./-]*)`")
+_FILE = re.compile(r"`((?:api|chaos|chunkd|cluster|docs|metaraft|tests|trilith)/[\w./-]*)`")
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
 

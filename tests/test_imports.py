@@ -14,11 +14,12 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 
 TOPS: dict[str, tuple[str, ...]] = {
-    "cluster": ("cluster",),
-    "metaraft": ("metaraft", "cluster"),
-    "chunkd": ("chunkd", "cluster"),
-    "api": ("api", "cluster", "metaraft.protocol", "metaraft.direct", "chunkd.protocol"),
-    "chaos": ("chaos", "cluster", "metaraft", "chunkd", "api"),
+    "trilith": ("trilith",),
+    "cluster": ("cluster", "trilith"),
+    "metaraft": ("metaraft", "cluster", "trilith"),
+    "chunkd": ("chunkd", "cluster", "trilith"),
+    "api": ("api", "cluster", "trilith", "metaraft.protocol", "metaraft.direct", "chunkd.protocol"),
+    "chaos": ("chaos", "cluster", "metaraft", "chunkd", "api", "trilith"),
     "tests": (),
 }
 """Which of our packages each top-level package may import, with all packages below them. Tests may import everything,
@@ -28,6 +29,9 @@ API_ORDER = ("runtime", "core", "protocols", "client", "steward", "operator", "e
 """The folders of `api`. Each may import only those before it."""
 
 COMMAND_LINE = "api.cli"
+
+ENTRY_POINTS = "trilith"
+"""This module starts Trilith's own processes, and calls `import_module` there after it has extended the path."""
 
 LAYERS = f"""
 {" < ".join(f"api.{folder}" for folder in API_ORDER)}
@@ -130,7 +134,7 @@ def find_imports(root: Path, path: Path) -> Iterator[tuple[int, str]]:
                     submodule = f"{origin}.{alias.name}"
                     yield node.lineno, submodule if is_module(root, submodule) else origin
             case ast.Call(func=ast.Attribute(attr="import_module") | ast.Name(id="import_module" | "__import__")):
-                if node.args and isinstance(node.args[0], ast.Constant):
+                if node.args and isinstance(node.args[0], ast.Constant) and module_name(root, path) != ENTRY_POINTS:
                     yield node.lineno, str(node.args[0].value)
             case _:
                 pass
@@ -230,7 +234,11 @@ def violations(root: Path) -> list[str]:
             for line, module in imported(root, path):
                 if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
-            if not within(importer, RUNNING_THE_COMMAND) and COMMAND_AS_PROGRAM.search(path.read_text("utf-8")):
+            if (
+                importer != ENTRY_POINTS
+                and not within(importer, RUNNING_THE_COMMAND)
+                and COMMAND_AS_PROGRAM.search(path.read_text("utf-8"))
+            ):
                 found.append(
                     f"{importer} runs the command; call a function, or add a task to api.runtime.workers.tasks"
                 )

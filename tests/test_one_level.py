@@ -90,7 +90,7 @@ def test_each_way_to_name_an_old_level_is_found(line):
 
 
 def test_no_code_outside_the_replay_names_an_old_level():
-    packages = "api", "chaos", "chunkd", "cluster", "metaraft"
+    packages = "api", "chaos", "chunkd", "cluster", "metaraft", "trilith"
     sources = {str(file.relative_to(ROOT)): file.read_text() for one in packages for file in (ROOT / one).rglob("*.py")}
     replay = {name for name in sources if name.startswith(REPLAY) and name not in CLIENT}
     names = {found for name in replay if "LEVEL" in sources[name] for found in old_level_names(sources[name])}

@@ -79,7 +79,7 @@ RELEASED_WORDS = (
 )
 """Released names that are plain words. They are exempt only in quotes, or where code uses them as a field."""
 
-_FOLDERS = (".ci", ".github", "api", "chaos", "chunkd", "cluster", "docs", "metaraft", "tests")
+_FOLDERS = (".ci", ".github", "api", "chaos", "chunkd", "cluster", "docs", "metaraft", "tests", "trilith")
 _NOT_TEXT = (".png", ".pyc", ".xz", ".zip", ".gz", ".sum")
 _NAMES = "|".join(
     r"(?<![\w-])" * name[0].isalpha() + re.escape(name) + r"(?!\w)" * name[-1].isalpha()

@@ -11,15 +11,15 @@ from copy import copy
 from typing import Any, Self
 
 from api.cli.output import print_message
-from api.client import objects
 from api.client.encryption import kms_or_sse_s3_headers
-from api.client.http import Client, decode
-from api.client.multipart import abort_upload
-from api.client.names import Name
-from api.client.paths import bucket_path, uploads_path
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.encryption import BucketEncryption
+from trilith._client import objects
+from trilith._client.http import HttpClient, decode
+from trilith._client.multipart import abort_upload
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, uploads_path
 
 
 class _Learned:
@@ -36,12 +36,12 @@ class EncryptionPreserver:
     """Chooses the encryption for objects that are copied or rewritten into a bucket. Prints one note about each result
     that may surprise the user."""
 
-    def __init__(self, client: Client, bucket: str) -> None:
+    def __init__(self, client: HttpClient, bucket: str) -> None:
         self._client = client
         self._bucket = bucket
         self._learned = _Learned()
 
-    def using(self, client: Client) -> Self:
+    def using(self, client: HttpClient) -> Self:
         """Return a preserver for another thread, which shares what this one has read and printed."""
         other = copy(self)
         other._client = client

@@ -13,21 +13,22 @@ import click
 from api.cli.grammar import CommandGroup
 from api.cli.options import TEXT, json_option, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
-from api.client import profiles
+from api.client import logins
 from api.client.ca_certificate import fetch_ca_certificate
-from api.client.endpoint import (
-    ConnectionSettings,
-    profile_in_use,
-    require_endpoints,
-    settings_with_environment_keys,
-    validate_keys,
-)
-from api.client.http import Client
+from api.client.endpoint import profile_in_use
 from api.client.ports import fetch_ports_document, find_settings_for_port
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.input_files import read_secret, read_text
 from cluster.ports import is_loopback
+from trilith._client import profiles
+from trilith._client.http import HttpClient
+from trilith._client.settings import (
+    ConnectionSettings,
+    require_endpoints,
+    settings_with_environment_keys,
+    validate_keys,
+)
 
 
 @click.command()
@@ -63,7 +64,7 @@ def login(
         raise click.UsageError("--pin needs a URL with https://, and excludes --ca")
     name = (
         name
-        or profiles.profile_name_from_option()
+        or logins.profile_name_from_option()
         or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
     )
     file = profiles.profile_file(name)
@@ -76,11 +77,11 @@ def login(
         access = replace(access, ca_file=trusted.name if ca_pem else None)
         objects = _with_login_credentials(find_settings_for_port(access, "object"), access_key, secret_key_file)
         # A valid key may lack the permission to list buckets.
-        with Client(objects) as client, suppress_refused("AccessDenied"):
+        with HttpClient(objects) as client, suppress_refused("AccessDenied"):
             client.call("GET", "/buckets", query={"limit": "1"})
         operator = _find_operator_endpoints(access, operator_endpoint)
     found = profiles.Profile(objects.endpoints, objects.access_key, objects.secret_key, objects.session_token, operator)
-    profiles.save(name, found, ca_pem)
+    logins.save(name, found, ca_pem)
     click.echo(f"saved the profile {name} in {escape_for_terminal(str(file))}")
     if operator:
         click.echo(f"the console is at {operator[0]}")
@@ -168,7 +169,7 @@ def _find_operator_endpoints(access: ConnectionSettings, given: str | None) -> t
 
 
 def _set_default_profile(name: str) -> None:
-    profiles.set_default_profile(name)
+    logins.set_default_profile(name)
     if profile_in_use() != name:
         option = shlex.join(("trilith", "--profile", name))
         print_message(
@@ -189,7 +190,10 @@ def profile() -> None:
 @json_option
 def list_profiles(as_json: bool) -> None:
     """List the profiles, without their secret keys."""
-    found, default = {name: profiles.read(name) for name in profiles.profile_names()}, profiles.default_profile_name()
+    found, default = (
+        {name: profiles.read_profile(name) for name in profiles.profile_names()},
+        profiles.default_profile_name(),
+    )
     if as_json:
         public = ("endpoints", "operator_endpoints", "access_key")
         fields = {name: {field: getattr(one, field) for field in public} for name, one in found.items()}
@@ -215,5 +219,5 @@ def use(name: str) -> None:
 @click.argument("name")
 def remove(name: str) -> None:
     """Delete the profile NAME from this machine. Its access key stays valid."""
-    profiles.remove(name)
+    logins.remove(name)
     click.echo(f"removed the profile {name}")

@@ -3,10 +3,10 @@
 import shlex
 from collections.abc import Sequence
 
-from api.client.http import Client, decode
 from api.client.ports import find_operator_port_settings
 from api.operator.schema import HostFacts, StatusFacts
 from cluster.errors import Refused, TrilithError
+from trilith._client.http import HttpClient, decode
 
 _HOST_LOCAL_COMMANDS = frozenset({"disk", "process", "down", "up", "service"})
 """Commands that act on the host where they run."""
@@ -18,7 +18,7 @@ def add_hint_which_host_to_use(refusal: Refused, words: Sequence[str]) -> Refuse
     The error is returned unchanged if the cluster status cannot be read with the profile's key.
     """
     try:
-        with Client(find_operator_port_settings(None, None), attempts=1) as client:
+        with HttpClient(find_operator_port_settings(None, None), attempts=1) as client:
             hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
     except TrilithError:
         return refusal

@@ -9,15 +9,16 @@ import click
 
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_cluster_directory, find_connection_settings
-from api.client.http import Client
-from api.client.names import Name, parse_name, parse_name_with_key, without_scheme
+from api.client.names import parse_name, parse_name_with_key, without_scheme
 from api.client.ports import find_operator_port_settings
 from api.client.value_warnings import prefix_warning, size_unit_warning
 from cluster.config import FILE_NAME, Config, load
-from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.input_files import read_nonempty_file, read_text
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size, why_duration_ambiguous
+from trilith._client.http import HttpClient
+from trilith._client.names import Name
+from trilith._protocol.folder_names import PARTIAL_NAME_OPTION
 lazy from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 
 
@@ -213,13 +214,13 @@ class SelectedCluster(NamedTuple):
     directory: str | None
     endpoint: str | None
 
-    def client(self) -> Client:
+    def client(self) -> HttpClient:
         """Open a client for the object port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find_connection_settings(*self)))
+        return click.get_current_context().with_resource(HttpClient(find_connection_settings(*self)))
 
-    def operator(self) -> Client:
+    def operator(self) -> HttpClient:
         """Open a client for the operator port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find_operator_port_settings(*self)))
+        return click.get_current_context().with_resource(HttpClient(find_operator_port_settings(*self)))
 
 
 def cluster_connection_options[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:

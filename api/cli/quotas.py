@@ -6,8 +6,8 @@ import click
 
 from api.cli.options import SizeType
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 from cluster.text import human_bytes, plural
+from trilith._protocol.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 
 _NO_LIMIT = 0
 """The parsed value of the word `none`, which removes a quota or rate limit."""

@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from api.operator.schema import LateFailure
 from cluster.errors import OutcomeUnknown, Unavailable, WireError, error_from_wire
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 
 def post_long_running_request[T](
@@ -21,10 +21,10 @@ def post_long_running_request[T](
 ) -> T:
     """Send a long-running POST request, wait for it, and return its result decoded as `shape`.
 
-    Raises the errors of `Client.call`. A lost connection raises OutcomeUnknown if the request `changes` something, and
-    Unavailable otherwise.
+    Raises the errors of `HttpClient.call`. A lost connection raises OutcomeUnknown if the request `changes` something,
+    and Unavailable otherwise.
     """
-    with Client(access) as client:
+    with HttpClient(access) as client:
         response = client.send_json("POST", path, body, headers=headers)
         try:
             document = msgspec.json.decode(response.body(), type=dict[str, Any])

@@ -25,7 +25,6 @@ from api.cli.options import (
 )
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.client.endpoint import find_connection_settings
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.operator.schema import (
     NewStandby,
@@ -46,6 +45,7 @@ from cluster.ports import is_loopback
 from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.work_folder import has_running_supervisor, work_folder_if_running
+from trilith._client.http import HttpClient, decode
 lazy from api.host.admin.check import run_check
 lazy from api.host.standby.drill import run_drill
 lazy from api.operator.admin.check.text import object_display_name
@@ -256,7 +256,7 @@ def _run_promotion(directory: str, found: Promotion, *, force: bool) -> Promotio
 
 
 def _request_promotion(directory: str, request: PromotionRequest) -> Promotion:
-    with Client(find_connection_settings(directory, None, operator=True), attempts=1) as client:
+    with HttpClient(find_connection_settings(directory, None, operator=True), attempts=1) as client:
         return decode(client.send_json("POST", "/promotion", request), Promotion)
 
 
@@ -309,7 +309,7 @@ def _wait_until_primary(directory: str) -> None:
         # The port and the root key change with the restart.
         with (
             suppress(TrilithError, OSError),
-            Client(find_connection_settings(directory, None, operator=True), attempts=1) as client,
+            HttpClient(find_connection_settings(directory, None, operator=True), attempts=1) as client,
         ):
             facts = decode(client.call("GET", "/status"), StatusFacts)
             if (role := facts.role) == "primary" and facts.ready:

@@ -7,10 +7,10 @@ import msgspec
 
 from api.cli.options import SelectedCluster, uses_object_port
 from api.cli.output import print_json
-from api.client.http import decode
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.transactions_schema import PATH, TransactionDone
 from cluster.text import plural
+from trilith._client.http import decode
+from trilith._protocol.transactions_schema import PATH, TransactionDone
 
 
 @click.command()

@@ -5,10 +5,10 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, unverified_tls_context
 from cluster.errors import Refused
 from cluster.local.public import CA_URL_PATH, certificate_key_pin
+from trilith._client.http import HttpClient, unverified_tls_context
+from trilith._client.settings import ConnectionSettings
 
 _CA_BYTES_MAX = 64 * 1024
 
@@ -36,7 +36,7 @@ def fetch_ca_certificate(endpoints: Sequence[str]) -> OfferedCaCertificate | Non
         return OfferedCaCertificate(response.body(), certificate_key_pin(client.certificate))
 
 
-class _UnverifiedClient(Client):
+class _UnverifiedClient(HttpClient):
     """A client that accepts any server certificate, and keeps the certificate (DER) of its latest connection."""
 
     certificate = b""

@@ -8,13 +8,14 @@ from typing import BinaryIO
 import msgspec
 lazy from awscrt.checksums import crc64nvme
 
-from api.client import listings, objects
 from api.client.encryption import matches_requested_encryption
-from api.client.http import PIECE_BYTES, Client
-from api.client.names import Name, with_trailing_slash
-from api.protocols.rest.schema import ObjectEntry
+from api.client.names import with_trailing_slash
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
+from trilith._client import listings, objects
+from trilith._client.http import PIECE_BYTES, HttpClient
+from trilith._client.names import Name
+from trilith._protocol.schema import ObjectEntry
 
 _LARGE_FILE_BYTES = 64 * MIB
 
@@ -22,7 +23,7 @@ _WRONG_KEY_CODES = ("InvalidRequest", "WrongCustomerKey")
 """The error codes that indicate that an object is not encrypted with the client's SSE-C key."""
 
 
-def make_object_lookup(client: Client, target: Name) -> Callable[[Client, Name], ObjectEntry | None]:
+def make_object_lookup(client: HttpClient, target: Name) -> Callable[[HttpClient, Name], ObjectEntry | None]:
     """Return a function that looks up an object under the prefix `target`. Raises Refused (NoSuchBucket).
 
     The function returns None for a missing object, and for every object if the user may not list keys.
@@ -40,7 +41,7 @@ def make_object_lookup(client: Client, target: Name) -> Callable[[Client, Name],
         return lambda *_: None
     there = {entry.key: entry for entry in page.objects}
 
-    def find(client: Client, name: Name) -> ObjectEntry | None:
+    def find(client: HttpClient, name: Name) -> ObjectEntry | None:
         if not page.cursor:
             return there.get(name.key)
         with suppress_refused("NoSuchKey", "AccessDenied", *_WRONG_KEY_CODES):
@@ -50,7 +51,7 @@ def make_object_lookup(client: Client, target: Name) -> Callable[[Client, Name],
     return find
 
 
-def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
+def has_same_content(client: HttpClient, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Return whether an object has the same content as a file. Reads the entire file if the sizes match.
 
     Returns False if the object is unreadable, has no checksum, was replaced since it was listed, or lacks the client's
@@ -84,7 +85,7 @@ def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path
         return hashlib.file_digest(opened, "sha256").hexdigest() == entry.sha256
 
 
-def is_copy_of(client: Client, copy: tuple[Name, ObjectEntry], original: tuple[Name, ObjectEntry]) -> bool:
+def is_copy_of(client: HttpClient, copy: tuple[Name, ObjectEntry], original: tuple[Name, ObjectEntry]) -> bool:
     """Return whether an object is readable and has the content of another one. Each is given with its listing entry."""
     one, other = copy[1], original[1]
     if one.unreadable is True or one.size != other.size:

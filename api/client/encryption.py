@@ -41,11 +41,6 @@ def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, st
     return {f"{prefix}-customer-{name}": value for name, value in values.items()}
 
 
-def without_customer_key(headers: Mapping[str, str]) -> dict[str, str]:
-    """Return the headers without the SSE-C key, so that they can be stored. The key's MD5 still identifies the key."""
-    return {name: value for name, value in headers.items() if not name.endswith("-customer-key")}
-
-
 def matches_requested_encryption(headers: Mapping[str, str], stored: Mapping[str, str] | None) -> bool:
     """Return whether an object's encryption, given as `stored`, matches what the headers request."""
     if _SSE not in headers:

@@ -17,24 +17,21 @@ exported without an endpoint, the command is refused, because the root key or a 
 """
 
 import os
-import re
 import shlex
 import ssl
 import sys
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
-lazy from configparser import Error, RawConfigParser
 
 import click
 
-from api.client import known_clusters, profiles
+from api.client import known_clusters, logins
 from api.client.progress import escape_for_terminal
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, load, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.input_files import UnusableFile, read_text
 from cluster.linux import IS_LINUX, require_linux
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start_command
@@ -42,6 +39,15 @@ from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
 from cluster.master_key import use_key_of_running_host
 from cluster.work_folder import host_file_names, is_work_folder, persistent_cluster_folder, work_folder_if_running
+from trilith._client.profiles import default_profile_name, profile_names, read_profile, settings_of_profile
+from trilith._client.settings import (
+    KEY_VARIABLES,
+    ConnectionSettings,
+    endpoint_from_environment,
+    require_endpoint,
+    settings_with_environment_keys,
+    validate_keys,
+)
 lazy from cluster import identity
 lazy from cluster.identity import file_version
 lazy from cluster.local.owner import refuse_root_owned_files, wrong_user_error
@@ -50,60 +56,13 @@ lazy from cluster.process import read_pid
 
 DEFAULT_DIRECTORY = "./data"
 
-_KEY = re.compile(r"[!-9;-~]+")  # printable ASCII except space and the colon, which separates key and secret
-# This pattern is lenient, because root's secret key may be any MinIO password.
-_SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")
-_KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-_ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
-_KEY_ADVICE = (
-    "`trilith user add NAME` on a host of the cluster creates a key, and `trilith key show-root` there "
-    "prints the root key"
-)
-
-
-@dataclass(frozen=True)
-class ConnectionSettings:
-    """The connection settings of a client: an endpoint and its keys.
-
-    `ca_file` replaces the system's CA certificates for HTTPS. `certificate` (DER) is the certificate of a local
-    cluster, read from the cluster folder `directory`. If `certificate` is set, the client accepts only this
-    certificate's key, whatever its host name. Unless `confirmed` is set, the client checks that the endpoint is Trilith
-    before it sends the keys.
-    """
-
-    endpoint: str
-    access_key: str
-    secret_key: str
-    ca_file: str | None = None
-    certificate: bytes | None = None
-    directory: Path | None = None
-    confirmed: bool = True
-    session_token: str = ""
-    encryption: tuple[tuple[str, str], ...] = ()
-    """The encryption headers that are sent with each request, from `api.client.encryption`."""
-    storage_class: str = ""
-    """The storage class of the objects that the client writes."""
-    fallbacks: tuple[str, ...] = ()
-    """Additional endpoints of the same cluster, which are used while `endpoint` fails."""
-    is_internal: bool = False
-    """Whether the client is one of the host's own processes, which skip body encryption to avoid loading its
-    library."""
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """All endpoints, in the order of preference."""
-        return (self.endpoint, *self.fallbacks)
-
-    def __repr__(self) -> str:
-        return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"
-
 
 def cluster_directory(option: str | None) -> Path:
     """Return the local cluster folder that `--dir`, TRILITH_DIR or the default specifies.
 
     Raises Refused (NeedsShell) if the user has selected a profile, and Refused (NeedsLinux) on other systems.
     """
-    if name := profiles.profile_name_from_option() if option else profiles.requested_profile_name():
+    if name := logins.profile_name_from_option() if option else logins.requested_profile_name():
         raise _needs_shell_error(name)
     require_linux()
     return cluster_folder(Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY))
@@ -159,7 +118,7 @@ def _wait_until_host_files_saved(folder: Path, before: object) -> None:
 def _choose_cluster_directory(option: str | None) -> Path:
     if option or _has_default_cluster_folder():
         return cluster_directory(option)
-    if name := profiles.requested_profile_name() or profiles.default_profile_name():
+    if name := logins.requested_profile_name() or default_profile_name():
         raise _needs_shell_error(name)
     folder = cluster_directory(None)
     started = known_clusters.remembered_and_service_clusters()
@@ -237,8 +196,8 @@ def find_connection_settings(
     access = local_root_connection_settings(
         local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint
     )
-    if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
-        url, source = _endpoint_from_environment(must_exist=False)
+    if may_be_exported and any(os.environ.get(name) for name in (*KEY_VARIABLES, "AWS_PROFILE")):
+        url, source = endpoint_from_environment(must_exist=False)
         if url and _url_refers_to_cluster(url.partition(",")[0], endpoint, config):
             access = replace(
                 settings_with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate
@@ -246,14 +205,19 @@ def find_connection_settings(
         elif not url:
             option = f"--dir {shlex.quote(persistent_cluster_folder(str(folder)))}"
             _refuse_other_exported_key(access.access_key, endpoint, f"the root key, add {option}")
-    return replace(access, directory=folder, is_internal=False)
+    return replace(
+        access,
+        directory=folder,
+        is_internal=False,
+        advice_if_unreachable=partial(advice_for_unresponsive_cluster, folder),
+    )
 
 
 def find_remote_connection_settings(
     directory: str | None, endpoint: str | None, *, operator: bool = False
 ) -> ConnectionSettings | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
-    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.profile_name_from_option() or None}
+    options = {"--dir": directory, "--endpoint": endpoint, "--profile": logins.profile_name_from_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")
     if directory:
@@ -263,34 +227,29 @@ def find_remote_connection_settings(
     if name := profile_in_use():
         return _connection_settings_from_profile(name, operator=operator)
     if _has_default_cluster_folder() or (
-        operator and known_clusters.remembered_clusters() and not profiles.default_profile_name()
+        operator and known_clusters.remembered_clusters() and not default_profile_name()
     ):
         return None
-    url, source = _endpoint_from_environment(must_exist=not operator)
+    url, source = endpoint_from_environment(must_exist=not operator)
     return replace(settings_with_environment_keys(url, source), confirmed=False) if url else None
 
 
 def profile_in_use() -> str:
     """Return the name of the profile that a command without --dir and --endpoint uses, or the empty string."""
-    if name := profiles.requested_profile_name():
+    if name := logins.requested_profile_name():
         return name
-    name = "" if _has_default_cluster_folder() else profiles.default_profile_name()
-    return name if name and not _endpoint_from_environment()[0] else ""
+    name = "" if _has_default_cluster_folder() else default_profile_name()
+    return name if name and not endpoint_from_environment()[0] else ""
 
 
 def _connection_settings_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
-    profile = profiles.read(name)
-    if not profiles.requested_profile_name():
+    profile = read_profile(name)
+    if not logins.requested_profile_name():
         choice = f"the key of the profile, run `trilith --profile {name}`"
         _refuse_other_exported_key(profile.access_key, profile.endpoints[0], choice)
-        if len(profiles.profile_names()) > 1 or known_clusters.remembered_clusters():
+        if len(profile_names()) > 1 or known_clusters.remembered_clusters():
             print_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
-    first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
-    ca_file = str(profiles.ca_file(name)) if profile.has_authority else None
-    access = ConnectionSettings(
-        first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token
-    )
-    return validate_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
+    return settings_of_profile(name, profile, operator=operator)
 
 
 def _refuse_other_exported_key(access_key: str, endpoint: str, choice: str) -> None:
@@ -322,22 +281,6 @@ def _advice_if_supervisor_running(folder: Path) -> str | None:
                     return f"{api.name} was stopped, and `trilith process start {api.name} --dir {quoted}` starts it"
             return f"its processes are starting or have failed, and `trilith status {quoted}` shows which"
     return None
-
-
-def _endpoint_from_environment(*, must_exist: bool = True) -> tuple[str, str]:
-    """Return the S3 endpoint that the environment specifies, or the empty string, and the name of its source.
-
-    Raises Refused (NoProfile) if the AWS profile cannot be read and `must_exist` is set.
-    """
-    for source in _ENDPOINT_VARIABLES:
-        if url := os.environ.get(source):
-            return url, source
-    try:
-        return _read_aws_profile().get("endpoint_url", ""), "endpoint_url of AWS_PROFILE"
-    except Refused:
-        if must_exist:
-            raise
-        return "", ""
 
 
 def _url_refers_to_cluster(url: str, endpoint: str, config: Config) -> bool:
@@ -380,96 +323,3 @@ def local_root_connection_settings(config: Config, endpoint: str) -> ConnectionS
         ConnectionSettings(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True),
         "the root key",
     )
-
-
-def require_endpoint(endpoint: str) -> str:
-    """Validate an endpoint URL and return it without a trailing slash. Raises Refused (BadEndpoint) if it is
-    invalid."""
-    try:
-        url = urlsplit(endpoint)
-        port_is_good = url.port != 0
-    except ValueError:
-        url, port_is_good = urlsplit(""), False
-    if url.scheme not in ("http", "https") or not url.hostname or not port_is_good:
-        raise Refused("BadEndpoint", f"endpoint {endpoint!r} is not http://HOST:PORT or https://HOST:PORT")
-    if url.username is not None or url.path not in ("", "/") or url.query or url.fragment:
-        raise Refused("BadEndpoint", "an endpoint must have the form http(s)://HOST:PORT, with no user, path or query")
-    return endpoint.rstrip("/")
-
-
-def require_endpoints(text: str) -> list[str]:
-    """Validate and split a comma-separated list of endpoints. Raises Refused (BadEndpoint) if it is invalid."""
-    endpoints = [*dict.fromkeys(require_endpoint(one.strip()) for one in text.split(","))]
-    # A failover from HTTPS to HTTP would send the keys in clear text.
-    if len({urlsplit(one).scheme for one in endpoints}) > 1:
-        raise Refused("BadEndpoint", "all endpoints must begin with https://, or all with http://")
-    return endpoints
-
-
-def settings_with_environment_keys(endpoint: str, source: str) -> ConnectionSettings:
-    """Return the settings for one or several endpoints, with the keys from the environment.
-
-    `source` says where the endpoint came from, for messages. An AWS profile is used only if AWS_PROFILE selects it,
-    because the default profile seldom has the keys of this store.
-    """
-    endpoint, *fallbacks = require_endpoints(endpoint)
-    values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
-    profile: dict[str, str] = {}
-    if not any(values.values()):
-        profile = _read_aws_profile()
-        values = {name: profile.get(name.lower(), "") for name in _KEY_VARIABLES}
-    missing = [name for name, value in values.items() if not value]
-    if missing:
-        also = " (nor in the profile of AWS_PROFILE)" if profile else ""
-        raise Refused(
-            "NoKeys",
-            f"{source} needs the keys in the environment; not set: {', '.join(missing)}{also}; {_KEY_ADVICE}",
-        )
-    ca_file = os.environ.get("AWS_CA_BUNDLE") or profile.get("ca_bundle") or None
-    access_key, secret_key = values.values()
-    token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
-    if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
-        token = ""  # the session token in the environment belongs to other credentials, so ignore it
-    access = ConnectionSettings(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
-    return validate_keys(access, " or ".join(_KEY_VARIABLES))
-
-
-def _read_aws_profile() -> dict[str, str]:
-    """Return the settings of the profile AWS_PROFILE from the AWS CLI's files. Empty if that variable is not set.
-
-    Raises Refused (NoProfile) if a file is invalid or the profile does not exist.
-    """
-    name = os.environ.get("AWS_PROFILE")
-    if not name:
-        return {}
-    found: dict[str, str] = {}
-    files = {
-        os.environ.get("AWS_CONFIG_FILE") or "~/.aws/config": "default" if name == "default" else f"profile {name}",
-        # the credentials file takes precedence, as in the AWS CLI
-        os.environ.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials": name,
-    }
-    for file, section in files.items():
-        parser = RawConfigParser(default_section="")
-        try:
-            parser.read_string(read_text(os.path.expanduser(file)))
-        except (Error, UnusableFile) as error:  # do not show the parser's error text, which may quote a secret key
-            raise Refused("NoProfile", f"{file} is not a valid AWS profile file ({type(error).__name__})") from None
-        except OSError:  # either of the two AWS profile files may be missing
-            continue
-        if parser.has_section(section):
-            found |= parser[section]
-    if not found:
-        raise Refused("NoProfile", f"there is no profile {name!r} (AWS_PROFILE) in {' or '.join(files)}")
-    return found
-
-
-def validate_keys(access: ConnectionSettings, source: str) -> ConnectionSettings:
-    """Check that the keys can be sent in a request, and return `access`.
-
-    Raises Refused (NoKeys) otherwise, with their `source` in the message.
-    """
-    if not _KEY.fullmatch(access.access_key) or not _SECRET.fullmatch(access.secret_key):
-        raise Refused(
-            "NoKeys", f"{source} has characters that are not allowed in a key (perhaps a space or a line break)"
-        )
-    return access

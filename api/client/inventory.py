@@ -4,10 +4,10 @@ import time
 from collections.abc import Callable
 from urllib.parse import quote
 
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.protocols.rest.inventory_schema import InventoryEntry, InventoryList, ReportEntry, ReportStarted
 from cluster.errors import Refused, suppress_refused
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
 
 POLL_S = 0.25
 
@@ -16,18 +16,18 @@ def inventory_path(bucket: str, name: str) -> str:
     return f"{bucket_path(bucket)}/inventories/{quote(name, safe='')}"
 
 
-def list_inventories(client: Client, bucket: str) -> list[InventoryEntry]:
+def list_inventories(client: HttpClient, bucket: str) -> list[InventoryEntry]:
     """Return all inventory configurations of a bucket."""
     return decode(client.call("GET", f"{bucket_path(bucket)}/inventories"), InventoryList).inventories
 
 
-def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
+def find_inventory(client: HttpClient, bucket: str, name: str) -> InventoryEntry:
     """Return a bucket's inventory with this name. Raises Refused (NoSuchInventory) if there is none."""
     return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
 
 
 def run_inventory_report(
-    client: Client, bucket: str, name: str, on_progress: Callable[[InventoryEntry], None]
+    client: HttpClient, bucket: str, name: str, on_progress: Callable[[InventoryEntry], None]
 ) -> ReportEntry:
     """Start an inventory report, wait for it, and return it. `on_progress` is called with each progress update.
 

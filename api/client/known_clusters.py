@@ -10,8 +10,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from api.client.resume_state import state_folder
 from cluster.config import FILE_NAME
+from trilith._client.resume_state import state_folder
 lazy from cluster.local.services import installed_services
 
 

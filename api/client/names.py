@@ -5,47 +5,16 @@ target folder, or to an invalid file name, is refused instead of being changed.
 """
 
 import contextlib
-import ntpath
 import re
 import sys
 from collections.abc import Container, Iterable
-from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
 from cluster.errors import Refused
-from cluster.folder_names import KeySelection
-
-
-@dataclass(frozen=True)
-class Name:
-    """A bucket together with a key or a key prefix, which may be empty. `version` is None for the current version.
-
-    `is_partial` means that the user has asked for all keys that begin with `key`. Raises Refused (InvalidKey) if the
-    name is not valid UTF-8.
-    """
-
-    bucket: str
-    key: str
-    version: str | None = None
-    is_partial: bool = False
-
-    def __post_init__(self) -> None:
-        text = f"{self}{self.version or ''}"
-        try:
-            text.encode()
-        except UnicodeEncodeError:
-            shown = text.encode("utf-8", sys.getfilesystemencodeerrors())
-            raise Refused("InvalidKey", f"{shown!r} is not valid UTF-8; object keys must be UTF-8") from None
-
-    def __str__(self) -> str:
-        return f"{self.bucket}/{self.key}"
-
-    @property
-    def selection(self) -> KeySelection:
-        """The keys that this name selects in a command that works on several objects."""
-        return KeySelection(self.key, self.is_partial)
+from trilith._client.names import Name as Name  # noqa: PLC0414 - re-exported
+from trilith._client.names import is_valid_file_name
 
 
 def without_scheme(text: str) -> str:
@@ -103,13 +72,6 @@ def is_local_path(text: str) -> bool:
     """
     first = text.partition("/")[0]
     return text.startswith("/") or first in (".", "..") or with_forward_slashes(first) != first
-
-
-def is_valid_file_name(name: str) -> bool:
-    """Return whether the text is a valid name for an ordinary file on this system, without being reinterpreted."""
-    if sys.platform == "win32" and ("\\" in name or ":" in name or ntpath.isreserved(name)):
-        return False
-    return name not in ("", ".", "..") and "\0" not in name and len(name.encode()) <= 255
 
 
 def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:

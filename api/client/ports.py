@@ -8,11 +8,12 @@ from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from api.client.endpoint import ConnectionSettings, find_connection_settings, find_remote_connection_settings
-from api.client.http import ATTEMPTS, Client, decode, http_status_of
+from api.client.endpoint import find_connection_settings, find_remote_connection_settings
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.ports import format_listen_address
+from trilith._client.http import ATTEMPTS, HttpClient, decode, http_status_of
+from trilith._client.settings import ConnectionSettings
 
 _TIMEOUT_S = 20.0
 """The timeout for probing a port. It is needed because a firewall may silently drop the packets."""
@@ -73,7 +74,7 @@ def fetch_ports_document(access: ConnectionSettings, attempts: int = ATTEMPTS) -
     Raises Unavailable if the server cannot be reached.
     """
     try:
-        with Client(replace(access, confirmed=True), timeout_s=_TIMEOUT_S, attempts=attempts) as client:
+        with HttpClient(replace(access, confirmed=True), timeout_s=_TIMEOUT_S, attempts=attempts) as client:
             return _request_ports_document(client)
     except Corrupt:
         return None
@@ -83,7 +84,7 @@ def fetch_ports_document(access: ConnectionSettings, attempts: int = ATTEMPTS) -
         return None
 
 
-def is_same_cluster(one: Client, other: Client) -> bool:
+def is_same_cluster(one: HttpClient, other: HttpClient) -> bool:
     """Return whether two clients reach the same Trilith cluster, under whatever names and on whichever hosts. A server
     that does not identify itself counts as another store."""
     with suppress(TrilithError):
@@ -92,7 +93,7 @@ def is_same_cluster(one: Client, other: Client) -> bool:
     return False
 
 
-def _request_ports_document(client: Client, *, repeatable: bool = True) -> PortsDocument:
+def _request_ports_document(client: HttpClient, *, repeatable: bool = True) -> PortsDocument:
     response = client.call("GET", PORTS_PATH, presigned=True, repeatable=repeatable)
     response.body_bytes_max = _DOCUMENT_BYTES_MAX
     return decode(response, PortsDocument)

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
 from api.protocols.s3.auth.signer import build_presigned_query
 from cluster.errors import Refused
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 

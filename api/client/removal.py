@@ -5,16 +5,16 @@ from itertools import batched
 
 import msgspec
 
-from api.client import objects
-from api.client.http import Client
-from api.client.names import Name
-from api.protocols.rest.transactions_schema import PATH, AnyOperation, DeleteOperation, Transaction
 from cluster.errors import Refused
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX
+from trilith._client import objects
+from trilith._client.http import HttpClient
+from trilith._client.names import Name
+from trilith._protocol.transactions_schema import PATH, AnyOperation, DeleteOperation, Transaction
 
 
 def remove_objects(
-    client: Client,
+    client: HttpClient,
     names: Iterable[Name],
     *,
     bypass: bool = False,
@@ -39,7 +39,7 @@ def remove_objects(
                 yield name
 
 
-def _remove_objects_in_transaction(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
+def _remove_objects_in_transaction(client: HttpClient, names: Iterable[Name], *, bypass: bool) -> bool:
     """Delete all names in one transaction.
 
     Returns False, and deletes nothing, if one name is refused.

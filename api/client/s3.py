@@ -1,4 +1,4 @@
-"""A blocking S3 client, which adds Signature Version 4 and S3's XML errors to `api.client.http.Client`.
+"""A blocking S3 client, which adds Signature Version 4 and S3's XML errors to `trilith._client.http.Client`.
 
 The signature covers all `x-amz-` headers and Content-Type, as Ceph requires. It covers the body through the body's
 Content-MD5 or SHA-256.
@@ -14,12 +14,13 @@ from email.message import Message
 from typing import Any, override
 from urllib.parse import quote, unquote, urlencode
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, Response
 from api.protocols.s3.auth.signer import DEFAULT_REGION, sign_headers
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import OBJECT_LOCKED_MESSAGE
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.outside_proxy import additional_ca_files
+from trilith._client.http import HttpClient, Response
+from trilith._client.settings import ConnectionSettings
 
 _ERROR_BYTES_MAX = 64 * 1024
 _REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
@@ -27,13 +28,13 @@ _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownW
 """The S3 error codes that are worth retrying, although their status may be 4xx."""
 _SIGNED = ("x-trilith-batch", "x-trilith-original", "x-trilith-quiet", "host", "x-amz-", "content-md5", "content-type")
 _QUOTED = "quoted:"
-"""A prefix for header names that marks the value as percent-encoded, because `Client` accepts only ASCII.
+"""A prefix for header names that marks the value as percent-encoded, because `HttpClient` accepts only ASCII.
 
 `sign` removes the prefix and decodes the value.
 """
 
 
-class S3Client(Client):
+class S3Client(HttpClient):
     """A client for one S3 endpoint, using path-style URLs. Only `interrupt` is thread-safe."""
 
     server = ""
@@ -49,12 +50,16 @@ class S3Client(Client):
         """The key that signs the requests."""
         return self._access.access_key
 
-    def rest_client(self) -> Client:
+    @override
+    def _additional_ca_files(self) -> list[str]:
+        return additional_ca_files()
+
+    def rest_client(self) -> HttpClient:
         """Return a client for Trilith's REST API at the same endpoint, with the same keys."""
-        return Client(self._access)
+        return HttpClient(self._access)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Send a request as `Client.call` does, and record the response's Server header.
+        """Send a request as `HttpClient.call` does, and record the response's Server header.
 
         An object arrives as it is stored. Cloudflare and Google decompress an object that has `Content-Encoding: gzip`
         unless the request accepts gzip, and proxies compress other objects if it does. So gzip is accepted only in a

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from email.message import Message
 from urllib.parse import quote, urlencode
 
-from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.protocols.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_legal_hold, write_retention
 from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_version_ids_cannot_be_kept
@@ -16,6 +15,7 @@ from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.locks import Lock, Retention
+from trilith._client.http import Response, http_status_of
 
 SINGLE_BYTES_MAX = 5 * GIB
 """S3's size limit for one request. A larger object is stored in parts of `LARGE_PART_BYTES`."""

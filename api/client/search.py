@@ -5,16 +5,16 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
-from api.client.http import Client, decode
-from api.client.listings import LIST_PAGE, select_objects
-from api.client.names import Name
-from api.client.paths import bucket_path
-from api.protocols.rest.schema import SearchPage
 from api.runtime.http.timestamps import iso_time
 from metaraft.protocol.search import Filter
+from trilith._client.http import HttpClient, decode
+from trilith._client.listings import LIST_PAGE, select_objects
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import SearchPage
 
 
-def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
+def search_objects(client: HttpClient, name: Name, wanted: Filter) -> Iterator[SearchPage]:
     """Yield the result pages of a search for the objects that a name selects and that match a filter.
 
     Raises Refused (PartialName) if the name matches only siblings.
@@ -26,7 +26,7 @@ def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[Searc
     yield from _search_prefix(client, Name(name.bucket, name.selection.folder), wanted)
 
 
-def _search_prefix(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
+def _search_prefix(client: HttpClient, name: Name, wanted: Filter) -> Iterator[SearchPage]:
     path, query = bucket_path(name.bucket) + "/search", _search_query(name, wanted)
     while True:  # fetch the pages by hand, because `iter_pages` would drop an empty pattern from the query
         yield (page := decode(client.call("GET", path, query=query), SearchPage))

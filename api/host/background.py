@@ -14,7 +14,6 @@ from typing import IO
 import trio
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host.folders.folder_set import HANG_TIMEOUT_S
 from api.host.foreground import READY_TIMEOUT_S
@@ -44,6 +43,7 @@ from cluster.local.supervisor import (
 )
 from cluster.process import ExternalProcess, find_process_by_pid_file, read_pid
 from cluster.work_folder import has_running_supervisor, persistent_cluster_folder, work_folder_if_running
+from trilith._client.http import HttpClient, decode
 lazy from api.host.new_address import record_address_change
 lazy from api.operator.schema import StatusFacts
 
@@ -175,7 +175,7 @@ def warning_before_host_stop(folder: Path) -> str:
     if not _is_multi_host_folder(folder):
         return ""
     try:
-        with Client(
+        with HttpClient(
             local_root_connection_settings(load(folder / FILE_NAME), read_endpoints(folder).operator),
             timeout_s=_STATUS_TIMEOUT_S,
         ) as client:

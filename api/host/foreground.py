@@ -16,7 +16,6 @@ import trio
 from msgspec.structs import replace
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host import readiness
 from api.host.folders.folder_set import FolderSet
@@ -48,6 +47,7 @@ from cluster.log import configure, redirect_log_to_file
 from cluster.master_key import offer_master_key, supplied_master_key
 from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
 from cluster.process import release_freed_memory
+from trilith._client.http import HttpClient, decode
 lazy from api.host.new_address import finish_address_change
 lazy from metaraft.mirror.key_copies import restore_missing_key_file
 
@@ -314,7 +314,7 @@ async def _check_readiness(
 
     def request_status() -> readiness.StatusJson:
         # Read the root key for each check: a host that was down may receive a new root key while it starts.
-        with Client(
+        with HttpClient(
             local_root_connection_settings(config, supervisor.endpoints.operator), timeout_s=_STATUS_TIMEOUT_S
         ) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])

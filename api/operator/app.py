@@ -14,13 +14,13 @@ from api.core.access.bearer import Authenticator
 from api.operator.request import OperatorRequest, request
 from api.protocols.rest.digests import with_verified_body
 from api.protocols.rest.errors import error_response, no_route_error
-from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.quart_adapter import AdaptedQuart, AdaptedResponse, to_quart_response
-from api.runtime.http.signatures import ENCRYPTED
 from api.runtime.openapi.blueprint import openapi_blueprint, requested_operation
 from api.runtime.openapi.operations import ANY_KEY
 from cluster.errors import TrilithError
+from trilith._protocol.schema import ErrorBody
+from trilith._protocol.signatures import ENCRYPTED
 
 type RoutePrefixes = dict[bytes, tuple[bytes, ...]]
 

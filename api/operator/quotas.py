@@ -7,9 +7,9 @@ from api.operator.request import NO_STORE
 from api.operator.users import begin_request, read_body
 from api.protocols.rest.descriptions import quota_entry, rate_limits
 from api.protocols.rest.quotas import build_quota_command, build_rate_limits_command
-from api.protocols.rest.schema import QuotaChange, QuotaList, RateLimits
 from api.runtime.openapi.operations import described
 from cluster.limits import Limits
+from trilith._protocol.schema import QuotaChange, QuotaList, RateLimits
 
 
 def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:

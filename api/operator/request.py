@@ -11,7 +11,7 @@ from api.core.access.principal import ANONYMOUS, Context, common_condition_keys
 from api.protocols.rest.headers import reject_unknown_parameters
 from api.runtime.http.messages import Request, parse_query
 from api.runtime.http.quart_adapter import AdaptedRequest
-from api.runtime.http.signatures import RequestKey
+from trilith._protocol.signatures import RequestKey
 
 NO_STORE = {"cache-control": "no-store"}
 

@@ -11,11 +11,11 @@ import msgspec
 from api.core.access.permissions import BucketPermission, Grant
 from api.core.operations.replication.states import LinkState
 from api.protocols.origin.schema import EdgeFacts
-from api.protocols.rest.schema import QuotaEntry, RateLimits
 from chunkd.protocol.messages import PackUsage, VerifierStatus
 from cluster.errors import Kind
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import CatchUp, MirrorStatus
+from trilith._protocol.schema import QuotaEntry, RateLimits
 
 type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
 """The severities of findings (the entries of the status report), worst first.

@@ -11,7 +11,6 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from api.core.access.permissions import POLICY_NAME
 from api.operator.admin.action import connect_to_cluster
 from chaos.bench.servers import ServerProcesses
@@ -29,6 +28,7 @@ from cluster.limits import KIB
 from metaraft.protocol.iam.commands import SetInlinePolicy
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import GetIdentity
+from trilith._client.settings import ConnectionSettings
 
 CLIENTS = 8
 STATEMENTS = 20

@@ -18,7 +18,6 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.client.endpoint import ConnectionSettings, settings_with_environment_keys
 from chaos.bench.throughput import (
     SMALL_BYTES,
     MakeClient,
@@ -38,6 +37,7 @@ from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
+from trilith._client.settings import ConnectionSettings, settings_with_environment_keys
 
 PART_BYTES = 8 * MIB
 LISTED_KEYS = 2500

@@ -24,12 +24,12 @@ from urllib.parse import urlsplit
 import msgspec
 from awscrt.checksums import crc32c
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, host_address, in_host_namespace, namespace_name, run_ip_command
 from chaos.harness.signing import Signer
 from cluster.errors import Refused
 from cluster.limits import MIB
+from trilith._client.settings import ConnectionSettings
 
 ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
 RESTARTED = "edge, cached, first read after a restart"

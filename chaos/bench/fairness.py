@@ -19,13 +19,13 @@ from subprocess import PIPE
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from chaos.bench.throughput import SMALL_BYTES, Measurement
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.signing import Signer
 from cluster.limits import KIB, MIB
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 LOADS = ("get", "put", "large-get", "large-put", "slow-put")
 
@@ -87,7 +87,7 @@ async def run(
 async def _add_user(cluster: LocalCluster, name: str) -> ConnectionSettings:
     """Create a user who owns a bucket of the same name with three objects, and return the user's credentials."""
     access = replace(cluster.access(), access_key=name, secret_key=os.urandom(20).hex())
-    with Client(cluster.access(operator=True)) as client:
+    with HttpClient(cluster.access(operator=True)) as client:
         client.send_json("POST", "/users", {"name": name, "access_key": name, "secret_key": access.secret_key}).body()
     connection = Connection(access, s3=True)
     for path, size in (("", 0), ("/small", SMALL_BYTES), ("/chunked", CHUNKED_BYTES), ("/large", LARGE_BYTES)):

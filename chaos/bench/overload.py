@@ -11,12 +11,12 @@ from pathlib import Path
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.client.paths import object_path
 from chaos.bench.throughput import SMALL_BYTES, Operation, measure_throughput
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.harness.local_cluster import LocalCluster
+from trilith._client.names import Name
+from trilith._client.paths import object_path
+from trilith._client.settings import ConnectionSettings
 
 CLIENTS = 64
 """The usual number of clients. In measurements, more clients did not raise the throughput."""

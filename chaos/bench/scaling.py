@@ -19,7 +19,6 @@ from urllib.parse import quote
 import msgspec
 import trio
 
-from api.client.paths import bucket_path
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, key_for_number
 from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import (
@@ -43,6 +42,7 @@ from chaos.harness.processes import ClusterProcesses
 from cluster.limits import GIB, LIST_LIMIT_MAX, MIB, Limits
 from cluster.local.create import ClusterOptions
 from cluster.text import human_bytes
+from trilith._client.paths import bucket_path
 
 PART_BYTES_MAX = GIB
 

@@ -17,9 +17,6 @@ from typing import Self
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.client.paths import object_path
 from chaos.bench.servers import ServerProcesses
 from chaos.harness.http_client import Connection, Response
 from cluster.config import Config
@@ -28,6 +25,9 @@ from cluster.limits import MIB
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.queries.chunks import GetSpace
+from trilith._client.names import Name
+from trilith._client.paths import object_path
+from trilith._client.settings import ConnectionSettings
 
 SMALL_BYTES = 4096
 

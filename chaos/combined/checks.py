@@ -3,9 +3,9 @@ agree."""
 
 import trio
 
-from api.client.paths import bucket_path
 from chaos.combined.site import ClusterUnderTest
 from chaos.load.reading import get_json, list_objects
+from trilith._client.paths import bucket_path
 
 RECOVERY_TIMEOUT_S = 300.0
 """The time that the cluster may take to repair everything. It covers several rounds of the steward

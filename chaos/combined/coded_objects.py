@@ -10,13 +10,13 @@ from random import Random
 
 import trio
 
-from api.client.names import Name
-from api.client.paths import object_path
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded
+from trilith._client.names import Name
+from trilith._client.paths import object_path
 
 SCHEME = ErasureCoded(2, 2)
 """The erasure coding of the bucket. It needs all four initial disks of the cluster, so during any disk fault the writer

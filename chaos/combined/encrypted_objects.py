@@ -10,12 +10,12 @@ from random import Random
 
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, copy_headers, object_path
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.load.contents import generate_json_logs
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, copy_headers, object_path
 
 KEYS = 8
 SIZES = (100, 5000, 300_000)

@@ -14,11 +14,11 @@ from random import Random
 import msgspec
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import TIMINGS, WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
 
 SMALL_BYTES, LARGE_BYTES = 5000, 6000
 """The sizes of the objects that must expire and that must stay. Both are too large to be stored inline

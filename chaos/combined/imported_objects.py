@@ -15,13 +15,13 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.client.paths import bucket_path
 from api.protocols.s3.formats.originals import ORIGINAL, original_attributes_header
 from api.runtime.http.timestamps import iso_time
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from metaraft.protocol.originals import NULL_VERSION_ID, OriginalAttributes
+from trilith._client.paths import bucket_path
 
 SNAPSHOTS = 10
 

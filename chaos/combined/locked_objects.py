@@ -9,11 +9,11 @@ from random import Random
 
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
 
 OBJECTS = 20
 OBJECT_BYTES = 5000

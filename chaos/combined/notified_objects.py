@@ -13,11 +13,11 @@ from random import Random
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.webhook import Webhook, WebhookRequest, subscribe_to_bucket_events
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
+from trilith._client.settings import ConnectionSettings
 
 _BUCKET = "notified"
 _KEYS = 4

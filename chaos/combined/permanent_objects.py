@@ -11,8 +11,6 @@ from random import Random
 
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from api.core.data.space import disks_in_use
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import ClusterUnderTest
@@ -20,6 +18,8 @@ from chaos.harness.http_client import Connection, ConnectionFailed
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
 
 OBJECTS = 1500
 """The number of objects that are stored before the faults and never changed. It is large enough that chance alone does

@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 from cluster.limits import KIB
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
 
 _SOURCE, _TARGET = "replicated", "replicas"
 _KEYS = 4

@@ -14,11 +14,12 @@ import msgspec
 import trio
 
 from api.client.inventory import inventory_path
-from api.client.names import Name, parse_name
-from api.client.paths import bucket_path, object_path
+from api.client.names import parse_name
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
 
 _BUCKET = "reported"
 _INVENTORY = inventory_path(_BUCKET, "all")

@@ -10,7 +10,6 @@ from contextlib import suppress
 import msgspec
 import trio
 
-from api.client.paths import bucket_path
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.coded_objects import SCHEME, ErasureCodingWorkload
 from cluster.errors import TrilithError
@@ -20,6 +19,7 @@ from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated, Scheme
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.rewrites import target_storage_format
+from trilith._client.paths import bucket_path
 
 STORAGE_CLASS = "STANDARD_IA"
 """The storage class to which the lifecycle rule moves objects. It shares the disks of STANDARD, because the test

@@ -12,14 +12,14 @@ from random import Random
 
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, copy_headers, object_path
 from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.load.load import sleep_until_next_tick
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.store.contents import Replica, list_replicas
 from cluster.limits import CHUNK_BYTES
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, copy_headers, object_path
 
 SIZES = (5_000,) * 8 + (65_536, 70_000) * 2 + (200_000, 200_000, 1_000_000, CHUNK_BYTES + 5_000)
 """The sizes of the object contents that all clients share. No content is stored inline in the metadata, and the largest

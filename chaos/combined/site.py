@@ -18,7 +18,6 @@ from typing import Protocol, Self, Unpack
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from api.core.data.nodes import Nodes
 from api.operator.admin.action import connect_to_cluster
 from chaos.combined.corruption import CorruptedReplica
@@ -31,6 +30,7 @@ from chunkd.store.contents import Replica
 from cluster.local.create import ClusterOptions
 from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient, Metadata
+from trilith._client.settings import ConnectionSettings
 
 CHUNKDS = 4
 APIS = 2

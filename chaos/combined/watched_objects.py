@@ -13,12 +13,12 @@ from random import Random
 import msgspec
 import trio
 
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
-from api.protocols.rest.schema import ChangeEntry, ChangePage
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import APIS, WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
+from trilith._protocol.schema import ChangeEntry, ChangePage
 
 KEYS = 20
 

@@ -18,7 +18,6 @@ from typing import Unpack
 
 import trio
 
-from api.protocols.rest.schema import ObjectEntry
 from chaos.faults.harness import (
     CLOCK_JUMPS_S,
     Harness,
@@ -33,6 +32,7 @@ from chaos.harness.processes import ClusterProcesses
 from chaos.load.reading import list_objects
 from chaos.load.run_log import RunResult
 from metaraft.protocol.messages import MemberStatus
+from trilith._protocol.schema import ObjectEntry
 
 TARGETS = ("one", "all", "strobe", "restart")
 

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import trio
 
-from api.client.http import Client
-from api.client.paths import bucket_path
 from chaos.faults import kills
 from chaos.faults.harness import Harness, RunLength, run_fault_rounds, running_harness
 from chaos.harness.local_cluster import LocalCluster
@@ -19,6 +17,8 @@ from chaos.load.history import History, Operation
 from chaos.load.linearizability import Verdict, check_key_history
 from chaos.load.read_back import find_lost_writes
 from cluster.text import plural_with_commas as counted
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
 
 _CLIENTS = 8
 _INTERVAL_S = 0.02  # limits the load, and thus the disk space, on a fast machine
@@ -91,7 +91,7 @@ async def run(folder: Path, *, minutes: float, seed: int, say: Callable[[str], N
 
 
 def _enable_versioning(harness: Harness[LocalCluster]) -> None:
-    with Client(harness.cluster.access()) as client:
+    with HttpClient(harness.cluster.access()) as client:
         client.send_json("PUT", f"{bucket_path(harness.load.bucket)}/versioning", {"versioning": "enabled"})
 
 

@@ -29,8 +29,6 @@ import msgspec
 import structlog
 import trio
 
-from api.client.names import Name
-from api.client.paths import object_path
 from api.client.terminal import unwrap_interrupt
 from chaos.faults.harness import Harness, RunLength, run_fault_rounds, running_harness
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -43,6 +41,8 @@ from cluster.limits import MIB
 from metaraft.members.operator import connect_to_members
 from metaraft.raft.membership import LAG_ENTRIES_MAX
 from metaraft.storage.filesystem import disable_copy_on_write
+from trilith._client.names import Name
+from trilith._client.paths import object_path
 
 TARGETS = ("one", "all")
 

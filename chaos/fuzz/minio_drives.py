@@ -22,7 +22,6 @@ import msgspec
 import trio
 from xxhash import xxh64_intdigest
 
-from api.client.parts import etag_of_parts
 from api.client.s3 import s3_path
 from api.migration.importing.direct import VERIFIED_HEADER
 from api.migration.importing.listing import Version
@@ -35,6 +34,7 @@ from chaos.fuzz.mutations import mutate_bytes
 from chaos.fuzz.run import BatchOutcome
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused
 from cluster.limits import KIB
+from trilith._client.parts import etag_of_parts
 
 _OBJECT_BYTES_MAX = 400 * KIB
 _TOKENS = (

@@ -16,7 +16,6 @@ from urllib.parse import quote_from_bytes, urlsplit
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.signing_key import format_error_time
 from api.runtime.http.messages import parse_headers
 from chaos.fuzz.examples import (
@@ -31,6 +30,7 @@ from chaos.fuzz.run import CASES_PER_CONNECTION, RESPONSE_TIMEOUT_S, BatchOutcom
 from chaos.fuzz.signing import CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED, RequestSigner
 from chaos.harness.http_client import Connection
 from cluster.errors import Refused
+from trilith._client.settings import ConnectionSettings
 
 EXPECTED_SERVER_ERRORS = frozenset({("501", "NotImplemented"), ("501", ""), ("503", "SlowDown")})
 """The 5xx responses that are expected and do not count as failures, as pairs of status and error code. A response to

@@ -9,7 +9,6 @@ import time
 from collections.abc import Mapping
 from functools import lru_cache
 
-from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
@@ -20,6 +19,7 @@ from api.protocols.s3.auth.signing_key import (
     format_timestamp,
     string_to_sign,
 )
+from trilith._client.settings import ConnectionSettings
 
 CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 CHUNKED_WITH_TRAILER = f"{CHUNKED}-TRAILER"

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 import httptools
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.signing import Signer
+from trilith._client.settings import ConnectionSettings
 
 _READ_BYTES = 256 * 1024
 

@@ -16,8 +16,7 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import ConnectionSettings, find_connection_settings
-from api.client.http import Client, decode
+from api.client.endpoint import find_connection_settings
 from chaos.harness.members import RECOVERY_TIMEOUT_S
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
@@ -25,6 +24,8 @@ from cluster.exit_codes import CommandExit
 from cluster.local.api_processes import default_api_process_count
 from cluster.local.sections import edit_config
 from cluster.process import read_pid
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 NO_USER_STATE_ENV = {"XDG_STATE_HOME": os.devnull}
 """Environment variables that keep a test cluster out of the user's state directory, so that the user's own `trilith`
@@ -115,7 +116,7 @@ class LocalCluster:
 
     def status(self) -> dict[str, Any]:
         """Return the response of `/status` on the operator port. Raises Unavailable if the API does not respond."""
-        with Client(self.access(operator=True)) as client:
+        with HttpClient(self.access(operator=True)) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
 
     def pid(self, name: str) -> int | None:

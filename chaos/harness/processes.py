@@ -18,8 +18,6 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
 from cluster import identity
 from cluster.config import FILE_NAME, Config, dump, load, role_of
 from cluster.errors import Unavailable
@@ -27,6 +25,8 @@ from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.supervisor import role_command
 from cluster.ports import free_loopback_ports
 from cluster.process import make_parent_death_hook
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 
 def private_memory_bytes(pid: int) -> int:
@@ -185,7 +185,7 @@ class ClusterProcesses:
         """Wait until `accept` returns true for the status of the first API process. Raises TimeoutError after
         `timeout_s`."""
         deadline = time.monotonic() + timeout_s
-        with Client(self.access(operator=True)) as client:
+        with HttpClient(self.access(operator=True)) as client:
             while True:
                 try:
                     status = decode(client.call("GET", "/status", repeatable=False), dict[str, Any])

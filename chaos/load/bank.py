@@ -16,9 +16,6 @@ from typing import Any, NamedTuple
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.client.paths import bucket_path, object_path
 from chaos.harness.http_client import Connection, ConnectionFailed, RequestNotSent, Response
 from chaos.load.load import sleep_until_next_tick
 from chaos.load.recovery_time import WriteTimeline
@@ -28,6 +25,9 @@ from chaos.load.serializability import (
     find_serializability_violation,
     transactions_that_took_effect,
 )
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, object_path
+from trilith._client.settings import ConnectionSettings
 
 BUCKET = "bank"
 ACCOUNTS = tuple(f"account-{number:02d}" for number in range(48))

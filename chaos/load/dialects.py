@@ -8,12 +8,12 @@ from xml.etree.ElementTree import fromstring
 
 import msgspec
 
-from api.client import paths
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.protocols.rest.schema import ObjectPage
 from api.protocols.s3.protocol.errors import STATUS
 from chaos.harness.http_client import Connection, Response
+from trilith._client import paths
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import ObjectPage
 
 _LATE_ERROR = re.compile(rb"<\?xml[^>]*>\s*<Error>\s*<Code>(\w+)")
 

@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Mapping
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection, ConnectionFailed, RequestNotSent, Response
 from chaos.load.contents import ContentRegistry
 from chaos.load.dialects import ListingPage, RestDialect
 from chaos.load.history import ABSENT, History, Operation
 from chaos.load.recovery_time import WriteTimeline
 from cluster.errors import TrilithError
+from trilith._client.settings import ConnectionSettings
 
 OPS_PER_KEY_MAX = 60
 _SIZES = {(40, 4096): 0.55, (4097, 65536): 0.25, (65537, 1_500_000): 0.15, (8_000_000, 9_500_000): 0.05}

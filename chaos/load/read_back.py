@@ -2,11 +2,11 @@
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import ConnectionFailed, Response
 from chaos.load.dialects import RestDialect
 from chaos.load.history import Operation
 from chaos.load.load import ClientLoad
+from trilith._client.settings import ConnectionSettings
 
 STALL_S_MAX = 60.0
 """The time without a final response after which the remaining writes count as lost."""

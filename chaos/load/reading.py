@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import ConnectionSettings
-from api.client.paths import bucket_path
-from api.protocols.rest.schema import ObjectEntry, ObjectPage
 from chaos.harness.http_client import Connection, ConnectionFailed
+from trilith._client.paths import bucket_path
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import ObjectEntry, ObjectPage
 
 
 async def list_objects(access: ConnectionSettings, bucket: str) -> list[ObjectEntry] | None:

@@ -12,12 +12,12 @@ from typing import NamedTuple
 
 import trio
 
-from cluster.backoff import Backoff
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S, MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
 from cluster.volumes import volume_of_folder
+from trilith._backoff import Backoff
 
 DRIVE_TIMEOUT_S = DRIVE_WAIT_S
 """The timeout for the first access to a data drive, after which the drive counts as hung. A drive that has responded

@@ -6,10 +6,10 @@ from functools import partial
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
+from trilith._client.settings import ConnectionSettings
 
 
 @asynccontextmanager

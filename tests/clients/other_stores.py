@@ -8,12 +8,12 @@ import subprocess
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.errors import TrilithError
 from cluster.ports import free_loopback_ports
 from tests.api.client.certificates import plain_certificates
 from tests.polling import block_until
+from trilith._client.settings import ConnectionSettings
 
 ACCESS, SECRET = "GK" + "a1" * 12, "b2" * 32  # Garage accepts only keys of this form
 READER = "GK" + "c3" * 12

@@ -13,8 +13,6 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
 from chaos.harness.processes import ClusterProcesses
 from cluster import identity
 from cluster.config import ApiConfig
@@ -25,6 +23,8 @@ from tests.folders import DISK, short_folder
 from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.seeded import random_bytes
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 
 @contextmanager
@@ -78,7 +78,7 @@ class Store:
 
     def degrade(self) -> None:
         """Kill the leader and a chunk daemon, and wait until writes succeed without them."""
-        with Client(self.roles.access(operator=True)) as client:
+        with HttpClient(self.roles.access(operator=True)) as client:
             # The status names no leader if the leader responds late.
             leader = block_until(lambda: decode(client.call("GET", "/status"), dict[str, Any])["leader"])
         self.down = [str(leader), "chunk-2"]
@@ -108,7 +108,7 @@ class Store:
         body = partial(io.BytesIO, random_bytes(MIB))
 
         def write() -> bool:
-            with Client(self.access) as client:
+            with HttpClient(self.access) as client:
                 client.call("PUT", "/objects/writable", body=body, size=MIB, repeatable=False)
             return True
 

@@ -14,7 +14,6 @@ from click.testing import CliRunner
 
 from api.cli.importing import s3_command
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, s3_path
 from api.migration.importing import listing
 from api.migration.importing.settings import set_versioning
@@ -24,6 +23,7 @@ from tests.clients import other_stores
 from tests.clients.other_stores import ACCESS, READER, SECRET
 from tests.clients.scenarios.steps import MIB, new_name
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.clients
 

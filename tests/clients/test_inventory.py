@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.client import listings
-from api.client.http import Client
 from api.client.inventory import find_inventory, inventory_path
-from api.client.names import Name
-from api.client.paths import object_path
 from chaos.bench.listings import create_filled_bucket, make_numbered_key
 from tests.api.core.inventory.site import configuration
 from tests.clients.environments import environment, program
 from tests.polling import block_until
+from trilith._client import listings
+from trilith._client.http import HttpClient
+from trilith._client.names import Name
+from trilith._client.paths import object_path
 
 pytestmark = pytest.mark.clients
 
@@ -28,7 +28,7 @@ OBJECTS = 20_000
 def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
     access, roles = store.access, store.roles
     trio.run(create_filled_bucket, roles.config, "counted", OBJECTS)
-    with Client(access) as client:
+    with HttpClient(access) as client:
         client.call("PUT", "/buckets/reports").body()
         client.send_json("PUT", object_path(Name("counted", 'a +,"ü\n%')), "content").body()
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from tests.api.protocols.iam.issuer import running_issuer, token_of
 from tests.clients.environments import program
@@ -16,6 +15,7 @@ from tests.clients.slapd import SUFFIX, Slapd
 from tests.driver import Http
 from tests.folders import short_folder
 from tests.polling import block_until
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.clients
 

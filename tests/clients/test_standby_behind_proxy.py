@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from tests.clients.proxies import running_proxy
 from tests.driver import Http, Site
 from tests.driver.commands import wait
 from tests.driver.standbys import assert_objects, wait_until_caught_up
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = [pytest.mark.clients, pytest.mark.real_starts]
 

@@ -1,6 +1,6 @@
 """The pauses of a backoff."""
 
-from cluster.backoff import Backoff
+from trilith._backoff import Backoff
 
 
 def test_the_pause_doubles_up_to_its_limit():

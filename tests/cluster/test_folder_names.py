@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Refused
-from cluster.folder_names import KeySelection
+from trilith._protocol.folder_names import KeySelection
 
 TEXTS = st.text("a/.0", max_size=4)
 

@@ -8,19 +8,19 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from api.protocols.iam.sts.web_identity import fetch
 from api.runtime.server.audit_log import _post_to_webhook
 from cluster.errors import Unavailable
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import VARIABLES, server
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 __all__ = ["server"]  # a fixture
 
 
 def call(url, ca_file=None):
-    with Client(ConnectionSettings(url, "AK", "SK", ca_file), attempts=1) as client:
+    with HttpClient(ConnectionSettings(url, "AK", "SK", ca_file), attempts=1) as client:
         client.call("GET", "/").body()
 
 

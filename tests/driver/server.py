@@ -5,9 +5,9 @@ import signal
 from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPException
 
-from api.client.endpoint import ConnectionSettings
 from tests.driver.commands import Running, spawn, trilith, wait
 from tests.driver.http import Http
+from trilith._client.settings import ConnectionSettings
 
 KEY = "simulated", "simulated-secret"
 """The root key of `Site.start`."""

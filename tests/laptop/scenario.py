@@ -26,13 +26,13 @@ lazy from api.cli.objects.objects import fetch_objects_into_folder
 lazy from api.cli.objects.transfers import Transfers
 lazy from api.cli.output import SkippedObjects
 lazy from api.cli.times import parse_time
-lazy from api.client import multipart
-lazy from api.client.endpoint import ConnectionSettings
-lazy from api.client.name_collisions import name_collision_error
-lazy from api.client.names import Name
 lazy from api.client.progress import ProgressMeter
-lazy from api.client.resume_state import open_resume_file, uploads_folder
 lazy from cluster.errors import suppress_refused
+lazy from trilith._client import multipart
+lazy from trilith._client.name_collisions import name_collision_error
+lazy from trilith._client.names import Name
+lazy from trilith._client.resume_state import open_resume_file, uploads_folder
+lazy from trilith._client.settings import ConnectionSettings
 
 WITHOUT_CLUSTER = ("login", "profile", "completion", "man", "metrics dashboard", "metrics alerts")
 ALIKE = ("Dir/a", "dir/a", "README", "Readme", "cafe\u0301", "caf\u00e9")

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.signer import sign_headers
 from cluster.ports import free_loopback_ports
 from tests.driver import trilith
 from tests.http_response import HttpResponse
 from tests.polling import TIMEOUT_S, block_until
+from trilith._client.settings import ConnectionSettings
 
 RELEASES = ("minio@2023.08", "minio@2024.02", "minio@2024.12", "minio")
 

@@ -7,7 +7,6 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.minio.drives.client import DriveClient
 from api.migration.minio.drives.survey import scan_minio_drives
@@ -16,6 +15,7 @@ from cluster.config import S3Config
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.minio_volumes.volumes import VARIABLES, access_of_keys, shown_version
+from trilith._client.settings import ConnectionSettings
 
 _KEY_ID = "x-amz-server-side-encryption-aws-kms-key-id"
 

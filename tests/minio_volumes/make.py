@@ -12,13 +12,13 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_object_subresource
 from cluster.limits import MIB
 from cluster.ports import free_loopback_ports
 from tests.clients.environments import program
 from tests.minio_volumes.volumes import FOLDER, ROOT, SECRET, VARIABLES, access_of_keys, shown_version
+from trilith._client.settings import ConnectionSettings
 
 ARCHIVES = {
     "one-drive": ("minio", ["d1"], {}),

@@ -10,10 +10,10 @@ from pathlib import Path
 import msgspec
 from xxhash import xxh64_intdigest
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from chaos.fuzz.minio_drives import unpack_xl_meta
 from cluster.errors import Refused
+from trilith._client.http import http_status_of
 
 FOLDER = Path(__file__).parent
 

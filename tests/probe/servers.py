@@ -8,11 +8,11 @@ from http.client import IncompleteRead
 from operator import itemgetter
 from random import Random
 
-from api.client.endpoint import ConnectionSettings
 from cluster.ports import free_loopback_ports
 from tests.driver import Http, Running, trilith
 from tests.polling import TIMEOUT_S, block_until
 from tests.stored.volumes import ROOT, VARIABLES
+from trilith._client.settings import ConnectionSettings
 
 SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
 

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from tests.driver import KEY, Http, Site
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.simulated
 

@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from api.client.http import Client, decode
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
@@ -21,6 +20,7 @@ from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
+from trilith._client.http import HttpClient, decode
 
 pytestmark = pytest.mark.simulated
 
@@ -53,7 +53,7 @@ def chunk_files(folder: Path) -> dict[str, list[Replica]]:
 
 def chunkds(roles: ClusterProcesses) -> list[dict[str, Any]]:
     """The chunk daemons in the status."""
-    with Client(roles.access(operator=True)) as client:
+    with HttpClient(roles.access(operator=True)) as client:
         return list(decode(client.call("GET", "/status"), dict[str, Any])["chunkds"])
 
 

@@ -13,7 +13,6 @@ from random import Random
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
 from api.host.backup import add
@@ -33,6 +32,7 @@ from tests.load import load_in_threads
 from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.replicas import replicas_below
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 

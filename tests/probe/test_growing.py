@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.operator.minio.admin.encryption import encrypt
 from api.operator.minio.config.stored import read_stored_variables
 from cluster.config import FILE_NAME, load
@@ -22,6 +21,7 @@ from tests.load import load_in_threads
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 from tests.stored import unpack
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

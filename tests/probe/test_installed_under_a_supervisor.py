@@ -21,7 +21,8 @@ def install_this_release(source):
     for package in ("api", "chunkd", "cluster", "metaraft"):
         shutil.rmtree(source / package)
         (source / package).symlink_to(CHECKOUT / package)
-    shutil.copy(CHECKOUT / "trilith.py", source)
+    (source / "trilith.py").unlink()
+    (source / "trilith").symlink_to(CHECKOUT / "trilith")
     for library in OWN_LIBRARIES:
         shutil.rmtree(source / library)
 

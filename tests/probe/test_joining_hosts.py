@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from tests.driver import NEEDED, Http, join, wait
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -10,12 +10,12 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
 from tests.load import load_in_threads
 from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

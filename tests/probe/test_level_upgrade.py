@@ -9,7 +9,6 @@ from urllib.parse import quote
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV, LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
@@ -30,6 +29,7 @@ from tests.stored.clusters import (
     without_steward,
 )
 from tests.stored.releases import RELEASES, copy_program
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

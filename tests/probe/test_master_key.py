@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_loopback_ports
 from cluster.work_folder import work_folder_if_running
@@ -16,6 +15,7 @@ from tests.master_keys import FIRST, SECOND, SIGN_IN, cluster_keys, file_content
 from tests.minio_volumes import volumes as minio_volumes
 from tests.seeded import random_bytes
 from tests.stored import volumes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

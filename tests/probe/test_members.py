@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from cluster.local.create import ClusterOptions
 from cluster.ports import free_loopback_ports
@@ -16,6 +15,7 @@ from tests.driver import Http
 from tests.load import load_in_threads
 from tests.long_timeouts import init_cluster
 from tests.polling import block_until
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

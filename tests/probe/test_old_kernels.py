@@ -13,7 +13,6 @@ from functools import partial
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from cluster.linux import make_syscalls_fail
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
@@ -23,6 +22,7 @@ from cluster.work_folder import work_folder_if_running
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

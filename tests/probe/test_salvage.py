@@ -8,7 +8,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chunkd.store.contents import live_chunk_names
 from cluster.errors import Unavailable
@@ -22,6 +21,7 @@ from tests.driver import Http, Running, trilith
 from tests.long_timeouts import init_cluster, use_long_timeouts
 from tests.polling import block_until
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.host.folders.work import set_link
 from api.migration.minio import run_server as server_command
@@ -35,6 +34,7 @@ from tests.probe.servers import Server
 from tests.procfs import open_files
 from tests.seeded import random_bytes
 from tests.stored import volumes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.operator.standby.protocol import parse_standby_token
 from api.protocols.origin.token import parse_token
 from tests.driver import NEEDED, Http
@@ -13,6 +12,7 @@ from tests.driver.commands import wait
 from tests.driver.standbys import add_standby, stored_pair, wait_until_caught_up
 from tests.seeded import random_bytes
 from tests.stored.releases import RELEASES, copy_program
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = [pytest.mark.probe, pytest.mark.real_starts, NEEDED]
 

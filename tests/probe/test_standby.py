@@ -10,7 +10,6 @@ from hashlib import md5
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.operator.standby import replica
 from api.operator.standby.content import StandbyContent
@@ -34,6 +33,7 @@ from tests.driver.standbys import (
 )
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.simulated
 

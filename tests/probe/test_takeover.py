@@ -7,7 +7,6 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.ports import free_loopback_ports
 from tests.driver import TRILITH
@@ -18,6 +17,7 @@ from tests.minio_volumes.volumes import ROOT, SECRET, VARIABLES, access_of_keys,
 from tests.polling import block_until
 from tests.stored import unpack as unpack_stored
 from tests.stored import volumes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
 from cluster.ports import free_loopback_ports
@@ -21,6 +20,7 @@ from tests.load import load_in_threads
 from tests.polling import block_until, kill
 from tests.probe.mounted_drives import Drives
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -11,7 +11,6 @@ import pytest
 import requests
 from botocore.exceptions import ClientError
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from cluster.feature_level import LEVEL_MIN
@@ -30,6 +29,7 @@ from tests.stored.clusters import (
 )
 from tests.stored.contents import read_contents
 from tests.stored.releases import RELEASES
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.probe
 

@@ -111,7 +111,7 @@ def exit_codes() -> dict[str, int]:
 
 def error_codes() -> set[str]:
     """The codes of the errors that the product constructs."""
-    paths = [path for top in ("cluster", "metaraft", "chunkd", "api") for path in (ROOT / top).rglob("*.py")]
+    paths = [path for top in ("cluster", "metaraft", "chunkd", "api", "trilith") for path in (ROOT / top).rglob("*.py")]
     documents = {operation.none for operation in OPERATIONS if operation.none not in operation.errors}
     return produced_codes(path.read_text("utf-8") for path in paths) - documents  # `none` is a code or an XML root
 

@@ -21,7 +21,6 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.config import FILE_NAME
 from cluster.limits import MIB
@@ -36,6 +35,7 @@ from tests.stored.contents import formatted, read_contents
 from tests.stored.make_3 import LARGE, PARTS, SHORT, Filling
 from tests.stored.releases import RELEASES
 from trilith import __version__
+from trilith._client.settings import ConnectionSettings
 
 HERE = Path(__file__).parent
 

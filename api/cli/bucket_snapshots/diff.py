@@ -9,11 +9,11 @@ from api.cli.bucket_snapshots.snapshot_or_time import resolve_snapshot_or_time
 from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
-from api.client.listings import LIST_PAGE, is_object_or_folder, iter_pages
-from api.client.names import Name
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.bucket_snapshots_schema import Difference, DifferencePage
+from trilith._client.listings import LIST_PAGE, is_object_or_folder, iter_pages
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
+from trilith._protocol.bucket_snapshots_schema import Difference, DifferencePage
 
 
 @click.command(short_help="Show what has changed since a snapshot or a time.")

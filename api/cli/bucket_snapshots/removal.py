@@ -6,16 +6,16 @@ import time
 from api.cli.bucket_snapshots.settings import remove_snapshot, set_history_and_schedules
 from api.cli.bucket_snapshots.snapshot_or_time import fetch_snapshots_and_history
 from api.cli.output import print_message
-from api.client.http import Client
-from api.client.paths import bucket_path
 from cluster.errors import Unavailable
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
 
 _STALL_TIMEOUT_S = 120
 """How long the removal of a bucket with snapshots waits without progress before it fails. A failed steward is replaced
 within seconds."""
 
 
-def check_may_remove_snapshots(client: Client, bucket: str) -> None:
+def check_may_remove_snapshots(client: HttpClient, bucket: str) -> None:
     """Check that the caller's access key may remove the bucket's snapshots and history, and raise Refused otherwise.
 
     The check writes back the bucket's current schedules, which needs the same permissions and changes nothing.
@@ -23,7 +23,7 @@ def check_may_remove_snapshots(client: Client, bucket: str) -> None:
     set_history_and_schedules(client, bucket, None, fetch_snapshots_and_history(client, bucket).schedules)
 
 
-def remove_bucket_with_snapshots(client: Client, bucket: str) -> None:
+def remove_bucket_with_snapshots(client: HttpClient, bucket: str) -> None:
     """Remove the snapshots and history of an empty bucket, wait until the steward has freed the versions that they
     preserved, and then remove the bucket.
 

@@ -6,13 +6,13 @@ from typing import Any
 import click
 
 from api.cli.options import DurationType
-from api.client.http import Client
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 from cluster.errors import Refused
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.bucket_snapshots import LABEL_PATTERN
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
+from trilith._protocol.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 
 
 class _DurationOrNone(DurationType):
@@ -47,7 +47,7 @@ def build_schedules(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Sched
 
 
 def set_history_and_schedules(
-    client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None
+    client: HttpClient, bucket: str, history_s: int | None, schedules: list[Schedule] | None
 ) -> dict[str, Any]:
     """Set the bucket's history duration and snapshot schedules, and return the changes for
     `describe_snapshot_setting_changes`.
@@ -65,7 +65,7 @@ def set_history_and_schedules(
     return {name: value for name, value in given.items() if value is not None}
 
 
-def remove_snapshot(client: Client, bucket: str, label: str) -> None:
+def remove_snapshot(client: HttpClient, bucket: str, label: str) -> None:
     """Remove a snapshot. Raises Refused (NoSuchSnapshot) if the bucket has no snapshot with this label."""
     # A proxy could normalize the snapshot label `..` in the URL to the path of the bucket itself.
     if not LABEL_PATTERN.fullmatch(label):

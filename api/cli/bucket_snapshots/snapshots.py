@@ -8,12 +8,12 @@ from api.cli.bucket_snapshots.snapshot_or_time import fetch_snapshots_and_histor
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.shell.names import complete_bucket
-from api.client.http import decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
+from trilith._client.http import decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
 
 _bucket_argument = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 

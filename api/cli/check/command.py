@@ -25,8 +25,6 @@ from api.cli.options import (
 from api.cli.output import confirm, print_json, print_message
 from api.cli.printer import Printer
 from api.cli.slow_requests import post_long_running_request
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
 from api.client.names import parse_name
 from api.client.ports import find_operator_port_settings, find_remote_operator_settings
 from api.client.progress import escape_for_terminal
@@ -36,6 +34,8 @@ from api.operator.admin.check.text import describe_affected_objects
 from api.operator.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused, Unavailable
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 POLL_S = 5.0
 
@@ -148,7 +148,7 @@ def _print_remote_check_outcome(request: CheckRequest, done: CheckOutcome) -> in
 
 
 def run_check_on_remote_host(access: ConnectionSettings, request: CheckRequest) -> CheckOutcome:
-    """Start a check on a host of the cluster and wait for the result. Raises the same errors as `Client.call`."""
+    """Start a check on a host of the cluster and wait for the result. Raises the same errors as `HttpClient.call`."""
     print_message(
         "the check runs on a host of the cluster; Ctrl-C stops it. If the connection is lost, "
         "`trilith check --latest` shows the result"
@@ -170,7 +170,7 @@ def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, Che
     """Wait until the host's latest check has finished, and return its request and result.
 
     Raises Refused (CheckFailed) if the host has no check, or if the check failed or was superseded. Also raises the
-    errors of `Client.call`.
+    errors of `HttpClient.call`.
     """
     first = found = _fetch_latest_check(access)
     if (request := first.request) is None:
@@ -199,7 +199,7 @@ def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, Che
 
 
 def _fetch_latest_check(access: ConnectionSettings) -> LatestCheck:
-    with Client(access) as client:
+    with HttpClient(access) as client:
         return decode(client.call("GET", "/checks"), LatestCheck)
 
 
@@ -208,6 +208,6 @@ def _stop_check_on_interrupt(access: ConnectionSettings) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        with Client(access, timeout_s=POLL_S, attempts=1) as client:
+        with HttpClient(access, timeout_s=POLL_S, attempts=1) as client:
             client.call("DELETE", "/checks")
         raise

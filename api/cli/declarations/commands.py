@@ -10,12 +10,12 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import SelectedCluster, load_cluster_config, plan_option, uses_operator_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_file
-from api.client.http import decode
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.operator.declarations.file.applying import apply_declaration_file, long_timeout_client
 from api.operator.declarations.file.writing import format_toml, write_secret_files
 from api.operator.declarations.schema import ExportResult
+from trilith._client.http import decode
 lazy from api.host.session import run_with_cluster
 lazy from api.operator.declarations.export import export_cluster_declaration as read
 lazy from api.operator.declarations.site import TargetCluster

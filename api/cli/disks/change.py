@@ -21,11 +21,11 @@ from api.cli.options import (
 from api.cli.output import confirm, print_message
 from api.cli.printer import Printer, pass_printer
 from api.cli.slow_requests import post_long_running_request
-from api.client.endpoint import ConnectionSettings
 from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.operator.admin.disks.requests import report_outcome
 from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
+from trilith._client.settings import ConnectionSettings
 lazy from api.host.admin.cancel import cancel_removal
 lazy from api.host.admin.disks import change_disk
 lazy from api.host.admin.reshape import remove_server_folder

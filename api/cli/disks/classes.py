@@ -8,7 +8,6 @@ from api.cli.class_table import format_class_table
 from api.cli.grammar import CommandGroup
 from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
 from api.cli.output import print_json
-from api.client.http import decode
 from api.core.operations.dependents import check_no_rule_uses_class
 from api.host.session import run_with_admin
 from api.operator.admin.action import Admin
@@ -19,6 +18,7 @@ from cluster.errors import Unavailable
 from metaraft.protocol.classes import CLASS_NAMES
 from metaraft.protocol.commands.classes import AddClass, ClassCommand, RemoveClass, SetClassDisks
 from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
+from trilith._client.http import decode
 
 _class_name_argument = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME")
 

@@ -4,12 +4,12 @@ import click
 
 from api.cli.options import SelectedCluster, load_cluster_config, uses_operator_port
 from api.cli.output import describe_space, format_table, print_json
-from api.client.http import Client, decode
 from api.client.ports import find_remote_operator_settings
 from api.host.session import run_with_cluster
 from api.operator.admin.disks.listing import list_disks
 from api.operator.admin.schema import DiskList, ListedDisk
 from cluster.text import human_bytes, human_seconds, plural
+from trilith._client.http import HttpClient, decode
 
 
 @click.command("list")
@@ -17,7 +17,7 @@ from cluster.text import human_bytes, human_seconds, plural
 def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the disks of all hosts, with their space, state, drive and folder."""
     if remote := find_remote_operator_settings(*cluster):
-        with Client(remote) as client:
+        with HttpClient(remote) as client:
             found = decode(client.call("GET", "/disks"), DiskList)
     else:
         found = run_with_cluster(load_cluster_config(cluster.directory), list_disks)

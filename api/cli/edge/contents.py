@@ -10,14 +10,16 @@ from api.cli.objects.caching import set_bucket_caching
 from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
-from api.client import listings, names
-from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
-from api.client.http import Client
+from api.client import names
+from api.client.endpoint import find_connection_settings
 from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from cluster.errors import Unavailable
 from cluster.text import human_bytes, plural
+from trilith._client import listings
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings, require_endpoint
 
 _LINK_LIFETIME_S = 900
 
@@ -68,7 +70,7 @@ def warm(url: str, name: str, is_partial: bool, cluster: SelectedCluster, as_jso
         confirmed=True,
     )
     objects = size = 0
-    with Client(access) as origin, Client(at_edge) as edge:
+    with HttpClient(access) as origin, HttpClient(at_edge) as edge:
         for entry in listings.select_objects(origin, where):
             with skipped.skip_on_error(entry.key):
                 if _prefetch_object(edge, at_edge, names.Name(where.bucket, entry.key), entry.size):
@@ -80,10 +82,10 @@ def warm(url: str, name: str, is_partial: bool, cluster: SelectedCluster, as_jso
     skipped.exit_if_any_skipped()
 
 
-def _prefetch_object(edge: Client, access: ConnectionSettings, name: names.Name, size: int) -> bool:
+def _prefetch_object(edge: HttpClient, access: ConnectionSettings, name: names.Name, size: int) -> bool:
     """Make the edge prefetch one object, and return whether the edge caches it.
 
-    Raises Unavailable (NoEdge) if the endpoint is not an edge, and the errors of `Client.call`.
+    Raises Unavailable (NoEdge) if the endpoint is not an edge, and the errors of `HttpClient.call`.
     """
     for start in range(0, size, WARM_BYTES_MAX):
         path = "/" + presigned_link(access, "GET", name, _LINK_LIFETIME_S, time.time()).split("/", 3)[3]

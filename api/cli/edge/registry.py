@@ -6,10 +6,10 @@ import click
 
 from api.cli.options import TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import format_table, print_json, print_message
-from api.client.http import decode
 from api.client.progress import escape_for_terminal
 from api.protocols.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
 from cluster.text import human_bytes, human_seconds
+from trilith._client.http import decode
 
 _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE", "LAST SEEN")
 

@@ -21,13 +21,13 @@ from api.cli.events.targets import (
 from api.cli.grammar import CommandGroup
 from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, uses_operator_port, warn
 from api.cli.output import print_json, print_message
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import prefix_warning, suffix_warning
 from api.core.events.notifications.rules import is_supported_event
 from api.core.events.notifications.schema import EVENT_ALIASES, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
-from cluster.folder_names import KeySelection
+from trilith._client.http import HttpClient, decode
+from trilith._protocol.folder_names import KeySelection
 
 _URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 
@@ -117,7 +117,9 @@ def _print_rules(bucket: str, found: RuleList, *, as_json: bool, **added: object
         click.echo(f"{escape_for_terminal(bucket)} sends no notifications")
 
 
-def _find_or_create_target(client: Client, name_or_url: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:
+def _find_or_create_target(
+    client: HttpClient, name_or_url: str, credentials: dict[str, Any]
+) -> tuple[TargetEntry, bool]:
     """Find the target with this name, ARN or URL, or create a target for a new URL. Return the target and whether it is
     new."""
     url, known = _URL_CREDENTIALS.sub("", name_or_url, count=1), list_targets(client).targets
@@ -137,7 +139,7 @@ def _find_or_create_target(client: Client, name_or_url: str, credentials: dict[s
     ), True
 
 
-def _add_notification_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
+def _add_notification_rule(client: HttpClient, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
     try:
         return decode(client.send_json("POST", path, msgspec.structs.asdict(rule)), RuleList)
     except Refused:
@@ -147,7 +149,7 @@ def _add_notification_rule(client: Client, path: str, rule: RuleEntry, *, is_new
         raise
 
 
-def _send_test_event(client: Client, name: str) -> None:
+def _send_test_event(client: HttpClient, name: str) -> None:
     """Send a test event to the target. A failure only prints a warning, because the receiver may not have the signing
     secret yet."""
     with suppress(TrilithError):

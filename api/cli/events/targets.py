@@ -14,7 +14,6 @@ from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, TEXT, SelectedCluster, SizeType, uses_operator_port
 from api.cli.output import print_json, print_message
 from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.events.notifications.schema import (
     UNVERSIONED_TARGET_WARNING,
@@ -31,6 +30,7 @@ from cluster.exit_codes import CommandExit
 from cluster.input_files import read_nonempty_file, read_secret, read_text
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.targets import DROPPABLE_PROPERTIES
+from trilith._client.http import HttpClient, decode
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - the name of an environment variable, not a secret
 _SUPPORT_LABELS = {True: "yes", False: "no", None: "unknown"}
@@ -220,7 +220,7 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
             click.echo(escape_for_terminal(f"  {link.bucket}: {link.error or describe_replication_lag(link)}"))
 
 
-def _fetch_replication_states(client: Client) -> list[LinkState]:
+def _fetch_replication_states(client: HttpClient) -> list[LinkState]:
     """Fetch the replication state of all buckets. Return an empty list if the access key may not read the status."""
     try:
         status = decode(client.call("GET", "/status"), dict[str, Any])
@@ -328,11 +328,11 @@ def target_api_path(name: str) -> str:
     return f"/targets/{quote(name, safe='')}"
 
 
-def list_targets(client: Client) -> TargetList:
+def list_targets(client: HttpClient) -> TargetList:
     return decode(client.call("GET", "/targets"), TargetList)
 
 
-def run_target_test(client: Client, name: str) -> Tested:
+def run_target_test(client: HttpClient, name: str) -> Tested:
     return decode(client.send_json("POST", f"{target_api_path(name)}/test", {}), Tested)
 
 
@@ -352,7 +352,7 @@ def print_signing_secret(entry: TargetEntry) -> None:
         print_message(f"signing secret, shown only once: {entry.signing_secret}")
 
 
-def _warn_about_target_versioning(client: Client, name: str) -> None:
+def _warn_about_target_versioning(client: HttpClient, name: str) -> None:
     """Test a new S3 target and print any warning about its versioning. A failed test does not fail the command, because
     the target is already saved."""
     try:

@@ -15,7 +15,6 @@ from api.cli.importing.s3_command import jobs_option, other_store_connection_set
 from api.cli.options import BUCKET, SelectedCluster, plan_option, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, print_message
 from api.client.endpoint import find_connection_settings
-from api.client.http import Client, decode, http_status_of
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.core.events.notifications.schema import TargetList
@@ -28,6 +27,7 @@ from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural, plural_with_commas
+from trilith._client.http import HttpClient, decode, http_status_of
 
 
 @click.command("s3")
@@ -147,7 +147,7 @@ def _parse_renames(renames: tuple[str, ...], buckets: tuple[str, ...]) -> dict[s
 
 
 def _read_registered_targets(cluster: SelectedCluster) -> dict[str, str]:
-    with Client(find_operator_port_settings(*cluster)) as client:
+    with HttpClient(find_operator_port_settings(*cluster)) as client:
         return {one.name: one.url for one in decode(client.call("GET", "/targets"), TargetList).targets}
 
 

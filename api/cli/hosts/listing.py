@@ -5,11 +5,11 @@ import click
 from api.cli.local.status import critical_host_warning_lines
 from api.cli.options import SelectedCluster, uses_operator_port
 from api.cli.output import format_table, print_json
-from api.client.http import decode
 from api.client.progress import escape_for_terminal
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.hosts import describe_down_host
 from cluster.text import human_bytes
+from trilith._client.http import decode
 
 
 @click.command()

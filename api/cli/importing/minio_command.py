@@ -18,7 +18,7 @@ from api.cli.importing.printing import (
 from api.cli.importing.s3_command import copy_deleted_option, jobs_option
 from api.cli.options import allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_connection_settings
+from api.client.endpoint import existing_cluster_directory, find_connection_settings
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import Remark, Report
@@ -44,6 +44,7 @@ from cluster.local.takeover import JOURNAL_FILE, has_cluster
 from cluster.planner.model import Choices
 from cluster.text import human_seconds
 from cluster.work_folder import INNER_NAME
+from trilith._client.settings import ConnectionSettings
 
 _FOLDERS_MAX = 4096
 

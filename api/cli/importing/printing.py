@@ -8,7 +8,6 @@ from dataclasses import replace
 import click
 
 from api.cli.output import print_json, print_message
-from api.client.endpoint import ConnectionSettings
 from api.client.progress import escape_for_terminal
 from api.migration.importing.confirmations import COPY_DELETED_OPTION
 from api.migration.importing.report import Report, ReportedItems
@@ -16,6 +15,7 @@ from api.migration.importing.run import BucketPlan, Options, Plan, plan_import, 
 from api.migration.importing.source import SourceStore
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural_with_commas
+from trilith._client.settings import ConnectionSettings
 
 _DIFFERENCES_TITLE = "check these before you switch the applications:"
 

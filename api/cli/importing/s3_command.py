@@ -8,7 +8,7 @@ import click
 from api.cli.importing.printing import print_report_and_set_exit_code, run_import_and_print_result, with_progress_output
 from api.cli.options import BUCKET, allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
+from api.client.endpoint import find_connection_settings
 from api.client.ports import is_same_cluster
 from api.client.s3 import S3Client
 from api.migration.importing.confirmations import COPY_DELETED_OPTION
@@ -19,6 +19,7 @@ from api.migration.importing.source import BucketEndpoint, SourceClient, SourceS
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
 from cluster.input_files import read_text
+from trilith._client.settings import ConnectionSettings, require_endpoint
 
 _KEYS_BYTES_MAX = 32 * 1024
 

@@ -28,12 +28,12 @@ from api.cli.options import (
 )
 from api.cli.output import confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket
-from api.client.http import Client
 from api.client.progress import escape_for_terminal
 from api.protocols.rest.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
-from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.text import plural
 from metaraft.protocol.jobs import Counts
+from trilith._client.http import HttpClient
+from trilith._protocol.folder_names import PARTIAL_NAME_OPTION
 
 _STEPS_SHOWN_MAX = 10
 
@@ -91,7 +91,7 @@ def restore(
         report_job_outcome(client, job, waits=not no_wait, as_json=as_json)
 
 
-def _confirm_restore(client: Client, bucket: str, order: RestoreOrder, *, as_json: bool) -> bool:
+def _confirm_restore(client: HttpClient, bucket: str, order: RestoreOrder, *, as_json: bool) -> bool:
     """Print the restore plan and ask for confirmation. Return False if there is nothing to restore.
 
     Raises Refused (NotConfirmed) if the user declines.

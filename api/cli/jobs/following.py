@@ -10,8 +10,6 @@ import msgspec
 
 from api.cli.objects.sharing import print_sharing, sharing_field
 from api.cli.output import print_json, print_message, progress_meter
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.permissions.sharing_schema import SharingChange
 from api.protocols.rest.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
@@ -19,6 +17,8 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
 from metaraft.protocol.jobs import Counts
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
 
 POLL_S = 0.2
 
@@ -34,7 +34,7 @@ def job_api_path(bucket: str, job_id: int) -> str:
     return f"{bucket_path(bucket)}/jobs/{job_id}"
 
 
-def fetch_job_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
+def fetch_job_plan_pages(client: HttpClient, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
     """Yield the pages of a job's plan: the steps that the job would perform if it started now."""
     query: dict[str, str] = {}
     while True:
@@ -46,7 +46,7 @@ def fetch_job_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterat
         query = {"cursor": page.next_cursor}
 
 
-def print_job_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
+def print_job_plan(client: HttpClient, bucket: str, order: JobOrder, *, as_json: bool) -> None:
     """Print each step that a job would perform, and the totals."""
     counts, steps, sharing = Counts(), list[PlannedStep](), list[SharingChange]()
     for page in fetch_job_plan_pages(client, bucket, order):
@@ -105,12 +105,12 @@ def describe_job_counts(counts: Counts) -> str:
     return ", ".join(parts) or "no objects"
 
 
-def start_job(client: Client, bucket: str, order: JobOrder) -> JobEntry:
+def start_job(client: HttpClient, bucket: str, order: JobOrder) -> JobEntry:
     """Start a job on the cluster, and return its initial state."""
     return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", order), JobEntry)
 
 
-def wait_for_job(client: Client, job: JobEntry) -> JobEntry:
+def wait_for_job(client: HttpClient, job: JobEntry) -> JobEntry:
     """Poll a job until it finishes, and return its final state. The job keeps running if this command is
     interrupted."""
     answered, error, counted = time.monotonic(), None, 0
@@ -174,7 +174,7 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
             print_message(f"  and {job.counts.skipped - len(job.skipped):,} more")
 
 
-def report_job_outcome(client: Client, job: JobEntry, *, waits: bool, as_json: bool) -> None:
+def report_job_outcome(client: HttpClient, job: JobEntry, *, waits: bool, as_json: bool) -> None:
     """Wait for a job if `waits` is set, and print its state. Exit with INCOMPLETE if the job failed, was cancelled or
     skipped a key."""
     job = wait_for_job(client, job) if waits else job

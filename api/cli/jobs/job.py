@@ -9,12 +9,12 @@ from api.cli.jobs.following import describe_job, job_api_path, print_job, report
 from api.cli.options import BUCKET, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket
-from api.client import listings
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.protocols.rest.jobs_schema import JobEntry, JobList
 from cluster.errors import suppress_refused
+from trilith._client import listings
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
 
 _bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 _id_argument = click.argument("job_id", metavar="ID", type=click.IntRange(min=1))
@@ -49,11 +49,11 @@ def list_jobs(bucket: str | None, cluster: SelectedCluster, as_json: bool) -> No
         print_message("no jobs")
 
 
-def _list_bucket_jobs(client: Client, bucket: str) -> list[JobEntry]:
+def _list_bucket_jobs(client: HttpClient, bucket: str) -> list[JobEntry]:
     return decode(client.call("GET", f"{bucket_path(bucket)}/jobs"), JobList).jobs
 
 
-def _list_all_jobs(client: Client) -> Iterator[JobEntry]:
+def _list_all_jobs(client: HttpClient) -> Iterator[JobEntry]:
     """Yield the jobs of all buckets. Skip buckets that the access key may not read or that were just deleted."""
     for entry in list(listings.list_buckets(client)):
         with suppress_refused("AccessDenied", "NoSuchBucket"):

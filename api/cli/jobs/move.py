@@ -10,13 +10,14 @@ from api.cli.objects import sharing
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
-from api.client import names, objects
-from api.client.http import Client
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
 from api.core.operations.permissions.sharing_schema import Removal
 from api.protocols.rest.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
+from trilith._client import objects
+from trilith._client.http import HttpClient
 
 
 @click.command()
@@ -71,7 +72,7 @@ def mv(
             raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
-def _rename_folder(client: Client, bucket: str, order: RenameOrder, *, waits: bool, as_json: bool) -> None:
+def _rename_folder(client: HttpClient, bucket: str, order: RenameOrder, *, waits: bool, as_json: bool) -> None:
     """Start a rename, and print what it does to the folder's sharing."""
     removal = Removal(prefixes=(order.prefix,), to_prefix=order.to_prefix if order.to_bucket == bucket else None)
     changes = []
@@ -84,7 +85,7 @@ def _rename_folder(client: Client, bucket: str, order: RenameOrder, *, waits: bo
     report_job_outcome(client, job, waits=waits, as_json=as_json)
 
 
-def _print_move_plan(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
+def _print_move_plan(client: HttpClient, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
     """Print what the move of one object would do. Raises Refused (NoSuchKey, NoSuchBucket, KeyExists)."""
     objects.stat(client, old)
     replaces = False
@@ -102,7 +103,7 @@ def _print_move_plan(client: Client, old: names.Name, new: names.Name, *, overwr
         )
 
 
-def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
+def _move_object(client: HttpClient, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
     """Move one object in a transaction. Raises Refused (KeyExists) if the destination exists and `overwrite` is not
     set."""
     first: dict[str, Any] = {"bucket": new.bucket, "key": new.key} | ({} if overwrite else {"if_none_match": "*"})

@@ -3,13 +3,15 @@
 from msgspec.structs import replace
 
 from api.cli.jobs.following import fetch_job_plan_pages
-from api.client.http import Client
 from api.protocols.rest.jobs_schema import CloneOrder, RestoreOrder
 from cluster.errors import Refused, suppress_refused
-from cluster.folder_names import PARTIAL_NAME_OPTION, KeySelection
+from trilith._client.http import HttpClient
+from trilith._protocol.folder_names import PARTIAL_NAME_OPTION, KeySelection
 
 
-def without_siblings[O: (RestoreOrder, CloneOrder)](client: Client, bucket: str, order: O, *, is_partial: bool) -> O:
+def without_siblings[O: (RestoreOrder, CloneOrder)](
+    client: HttpClient, bucket: str, order: O, *, is_partial: bool
+) -> O:
     """Return the order with a prefix under which the job changes no sibling of the name in `order.prefix`.
 
     The job's plan decides, because the folder may exist only in the earlier state. A job has one prefix, so the job for

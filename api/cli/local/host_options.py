@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from api.cli.options import apply_option_decorators
-from api.client.endpoint import require_endpoint
 from api.client.terminal import print_message
 from api.host.first_start import ROOT_VARIABLES
 from api.host.spec import APPLY_VARIABLE, HostSpec
@@ -18,6 +17,7 @@ from cluster.local.public import PublicAccess
 from cluster.local.takeover import cluster_folder, has_cluster
 from cluster.master_key import MINIO_VARIABLE, VARIABLE, supplied_master_key
 from cluster.ports import is_loopback
+from trilith._client.settings import require_endpoint
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 

@@ -15,7 +15,6 @@ from api.cli.class_table import format_class_table
 from api.cli.options import endpoint_option, json_option
 from api.cli.output import describe_space, print_json
 from api.client.endpoint import existing_cluster_directory, find_connection_settings
-from api.client.http import Client, decode
 from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.operator.schema import (
@@ -39,6 +38,7 @@ from cluster.ports import is_address_in_use
 from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.slices import SLICES
+from trilith._client.http import HttpClient, decode
 
 WATCH_INTERVAL_S = 2.0
 
@@ -85,7 +85,7 @@ def _fetch_and_print_status(
     respond."""
     remote = find_remote_operator_settings(folder, endpoint)
     try:
-        with Client(remote or find_connection_settings(folder, endpoint, operator=True)) as client:
+        with HttpClient(remote or find_connection_settings(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
         if remote is None and not as_json and (existing_cluster_directory(folder) / FILE_NAME).exists():

@@ -21,7 +21,7 @@ from api.cli.options import (
 )
 from api.cli.output import print_json, print_message
 from api.client.encryption import read_customer_key
-from api.client.names import Name, parse_name, parse_name_with_key
+from api.client.names import parse_name, parse_name_with_key
 from api.client.progress import escape_for_terminal
 from api.host.backup.locks import Lock
 from api.host.backup.objects import BackupRunReader, open_backup_run
@@ -35,6 +35,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux
 from cluster.text import human_bytes, plural
+from trilith._client.names import Name
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _EARLIER_VERSION_HINT = (

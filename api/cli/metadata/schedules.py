@@ -6,7 +6,6 @@ import click
 
 from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
 from api.cli.output import format_table, print_json, print_message
-from api.client.http import Client, decode
 from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.host.backup.opening import TARGET_PREFIX, canonical_destination, is_bucket_destination
@@ -19,6 +18,7 @@ from cluster.errors import Refused
 from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.text import human_seconds
 from metaraft.protocol.commands.backups import BACKUP_INTERVAL_S_MAX, BackupSchedule, SetBackupSchedule
+from trilith._client.http import HttpClient, decode
 
 
 def validate_backup_schedule(config: Config, text: str, every_s: int) -> None:
@@ -53,7 +53,7 @@ def set_backup_schedule(config: Config, destination: str, schedule: BackupSchedu
 def schedules(cluster: SelectedCluster, as_json: bool) -> None:
     """List the schedules of full backups."""
     if remote := find_remote_operator_settings(*cluster):
-        with Client(remote) as client:
+        with HttpClient(remote) as client:
             found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
     else:
         found = run_with_admin(load_cluster_config(cluster.directory), list_schedules, quiet=True)

@@ -22,7 +22,6 @@ from api.cli.monitoring.dashboard import build_grafana_dashboard as build_dashbo
 from api.cli.options import dir_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.client.endpoint import existing_cluster_directory, find_connection_settings
-from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derive_metrics_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import Config
@@ -33,6 +32,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.public import CA_CERTIFICATE, has_own_client_facing_ca
 from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
+from trilith._client.http import HttpClient, decode
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
 
@@ -154,7 +154,7 @@ def _fetch_members_and_disks(folder: Path) -> list[Node]:
     """Return the members and disks from the cluster status, with their hosts. Print a warning if the list may be
     incomplete."""
     try:
-        with Client(find_connection_settings(str(folder), None, operator=True)) as client:
+        with HttpClient(find_connection_settings(str(folder), None, operator=True)) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except Unavailable as error:
         print_message(f"hosts may be missing, because the API of this host does not respond: {error.message}")

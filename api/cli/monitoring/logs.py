@@ -11,7 +11,6 @@ from api.cli.options import TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import print_message
 from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
 from api.client.endpoint import existing_cluster_directory, find_remote_connection_settings
-from api.client.http import Client, decode
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time
@@ -20,6 +19,7 @@ from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.log_search import LEVELS, LINES_MAX, Level, LogFilter, LogLine, LogPage, search_logs
 from cluster.text import printable_json
+from trilith._client.http import HttpClient, decode
 
 FOLLOW_INTERVAL_S = 1.0
 
@@ -130,5 +130,5 @@ def _fetch_log_page(cluster: SelectedCluster, wanted: LogFilter, **query: str) -
     query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
     query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
     query["audit"] = "true" * wanted.audit
-    with Client(find_operator_port_settings(*cluster)) as client:
+    with HttpClient(find_operator_port_settings(*cluster)) as client:
         return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

@@ -11,12 +11,12 @@ import msgspec
 
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import print_message
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.operator.trace.schema import TracedRequest, TracePage
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural, printable_json, why_duration_ambiguous
+from trilith._client.http import HttpClient, decode
 
 _RETRY_S = 1.0
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000}
@@ -68,7 +68,7 @@ def trace(seconds: float | None, cluster: SelectedCluster, as_json: bool, **filt
     sys.exit(CommandExit.OK if is_complete else CommandExit.INCOMPLETE)
 
 
-def _poll_trace_pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[TracePage]:
+def _poll_trace_pages(client: HttpClient, query: dict[str, str], seconds: float) -> Iterator[TracePage]:
     page = decode(client.call("GET", "/trace", query=query), TracePage)
     print_message(f"tracing {escape_for_terminal(', '.join(page.processes)) or 'no process yet'}")
     until, is_failing = time.monotonic() + seconds, False

@@ -14,8 +14,8 @@ from api.cli.objects.compression import compression_options, set_bucket_compress
 from api.cli.objects.rewrites import encrypt_existing, object_rewrite_options
 from api.cli.objects.watch import set_change_feed
 from api.cli.quotas import quota_options, quota_request_fields, rate_limit_options, rate_limit_request_fields
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
 
 _ACCESS_MODES = click.Choice(("private", "public-read", "authenticated-read"))
 
@@ -114,7 +114,7 @@ class BucketChanges:
     def sets_compression(self) -> bool:
         return (self.compress, self.compress_encrypted) != (None, None)
 
-    def apply(self, client: Client, bucket: str) -> dict[str, Any]:
+    def apply(self, client: HttpClient, bucket: str) -> dict[str, Any]:
         """Apply the changes to a bucket, one setting at a time, and return the new settings."""
 
         def put(setting: str, body: object) -> dict[str, Any]:

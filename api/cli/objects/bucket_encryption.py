@@ -7,11 +7,11 @@ import click
 
 from api.cli.options import TEXT
 from api.cli.output import print_message
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 from cluster.errors import Refused
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
 
 
 def default_encryption_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -21,7 +21,7 @@ def default_encryption_options[**P, R](function: Callable[P, R]) -> Callable[P, 
     return encrypt(key(function))
 
 
-def set_bucket_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
+def set_bucket_encryption(client: HttpClient, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
     """Set the default encryption of a bucket, and return the new setting. Without a `key`, a bucket that already
     encrypts keeps its current key."""
     path = f"{bucket_path(bucket)}/encryption"

@@ -21,25 +21,21 @@ from api.cli.options import BUCKET, SelectedCluster, bypass_option, plan_option,
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.quotas import describe_quota, describe_rate_limits
 from api.cli.shell.names import complete_bucket
-from api.client import listings, multipart, names
-from api.client.http import Client, Response, decode
-from api.client.paths import bucket_path
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.removal import remove_objects
 from api.core.operations.names import check_bucket_name
 from api.core.operations.permissions.sharing_schema import SharingChange
-from api.protocols.rest.bucket_snapshots_schema import Past
-from api.protocols.rest.schema import (
-    BucketCaching,
-    BucketFeed,
-    QuotaEntry,
-    RateLimits,
-)
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
+from trilith._client import listings, multipart
+from trilith._client.http import HttpClient, Response, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.bucket_snapshots_schema import Past
+from trilith._protocol.schema import BucketCaching, BucketFeed, QuotaEntry, RateLimits
 
 
-def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
+def put_json(client: HttpClient, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
     """Send a PUT request with `fields` as its JSON body."""
     return client.send_json("PUT", path, fields, query)
 
@@ -70,7 +66,7 @@ def mb(bucket: str, plan: bool, cluster: SelectedCluster, as_json: bool, **optio
     print_json(made | found) if as_json else _print_changed_bucket_settings(f"made {bucket}{coding}", found)
 
 
-def _configure_new_bucket(client: Client, bucket: str, changes: BucketChanges) -> dict[str, Any]:
+def _configure_new_bucket(client: HttpClient, bucket: str, changes: BucketChanges) -> dict[str, Any]:
     """Apply the settings to a new bucket. If that fails, remove the bucket, so that nobody uses it without those
     settings."""
     try:
@@ -136,7 +132,7 @@ def rb(
     locked.exit_if_any_skipped()
 
 
-def _print_removal_plan(client: Client, bucket: str, changes: list[SharingChange], *, as_json: bool) -> None:
+def _print_removal_plan(client: HttpClient, bucket: str, changes: list[SharingChange], *, as_json: bool) -> None:
     objects = decode(client.call("GET", bucket_path(bucket)), dict[str, Any])["objects"]
     if as_json:
         print_json({"bucket": bucket, "objects": objects, **sharing.sharing_field(changes)})
@@ -147,7 +143,7 @@ def _print_removal_plan(client: Client, bucket: str, changes: list[SharingChange
     )
 
 
-def _remove_empty_bucket(client: Client, bucket: str, *, suggests_recursive: bool) -> None:
+def _remove_empty_bucket(client: HttpClient, bucket: str, *, suggests_recursive: bool) -> None:
     try:
         client.call("DELETE", bucket_path(bucket)).body()
     except Refused as error:
@@ -161,7 +157,7 @@ def _remove_empty_bucket(client: Client, bucket: str, *, suggests_recursive: boo
         raise Refused(error.code, f"{error.message}. {advice}", detail=error.detail) from error
 
 
-def _delete_bucket_contents(client: Client, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:
+def _delete_bucket_contents(client: HttpClient, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:
     """Delete everything in a bucket that is not locked. Return the number of deleted versions, not counting delete
     markers."""
     kept: set[str] = set()
@@ -227,7 +223,7 @@ def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
         _print_bucket_access_mode(found)
 
 
-def _fetch_setting_if_allowed(client: Client, path: str) -> dict[str, Any]:
+def _fetch_setting_if_allowed(client: HttpClient, path: str) -> dict[str, Any]:
     """Fetch a bucket setting. Return an empty dict if the user may not read that setting."""
     with suppress_refused("AccessDenied"):
         return decode(client.call("GET", path), dict[str, Any])

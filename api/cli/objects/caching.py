@@ -6,10 +6,10 @@ from collections.abc import Callable
 import click
 
 from api.cli.options import TEXT
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.schema import BucketCaching
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import BucketCaching
 
 
 def caching_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -29,7 +29,7 @@ def caching_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def set_bucket_caching(
-    client: Client, bucket: str, cache_control: str | None = None, *, edge_responses: bool | None = None
+    client: HttpClient, bucket: str, cache_control: str | None = None, *, edge_responses: bool | None = None
 ) -> BucketCaching:
     """Update a bucket's caching settings; None leaves a setting unchanged. Every call also makes the edges discard
     their cached responses for the bucket."""

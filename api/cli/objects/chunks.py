@@ -8,20 +8,20 @@ import click
 import msgspec
 
 from api.cli.output import format_table, print_json, print_message, progress_meter
-from api.client.http import Client
-from api.client.listings import iter_pages
-from api.client.names import Name
-from api.client.paths import bucket_path, version_query
 from api.client.progress import escape_for_terminal
 from api.core.data.inspection_schema import ChunkEntry, ChunkPage
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
+from trilith._client.http import HttpClient
+from trilith._client.listings import iter_pages
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, version_query
 
 _ID_CHARS = 12
 """The number of leading characters of a chunk's id that the table shows."""
 
 
-def show_chunks(client: Client, name: Name, *, as_json: bool) -> None:
+def show_chunks(client: HttpClient, name: Name, *, as_json: bool) -> None:
     """Print the chunks of an object. Exits with CORRUPT if a chunk has too few intact replicas to be read, with
     INCOMPLETE if a replica is corrupt or missing, and with UNAVAILABLE if a replica could not be verified."""
     chunks: list[ChunkEntry] = []

@@ -7,10 +7,10 @@ import click
 import msgspec
 
 from api.cli.output import print_message
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
-from api.protocols.rest.schema import BucketCompression
 from cluster.text import human_bytes
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import BucketCompression
 
 _LENGTH_LEAK_WARNING = (
     "warning: the stored length of an encrypted object shows how well its content compresses; "
@@ -32,7 +32,7 @@ def compression_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def set_bucket_compression(
-    client: Client, bucket: str, *, compress: bool | None, encrypted: bool | None, existing: bool
+    client: HttpClient, bucket: str, *, compress: bool | None, encrypted: bool | None, existing: bool
 ) -> dict[str, Any]:
     """Update a bucket's compression, and return the new setting. None leaves a field unchanged.
 

@@ -34,13 +34,14 @@ from api.cli.options import (
 )
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
-from api.client import listings, multipart, names, objects
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
-from api.client.paths import bucket_path
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
 from cluster.errors import Refused
+from trilith._client import listings, multipart, objects
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
+from trilith._client.settings import ConnectionSettings
 
 type Direction = Literal["upload", "download", "inside"]
 
@@ -100,7 +101,7 @@ def cp(
     refuse_version_with_recursive(version, recursive=recursive)
     require_recursive_for_partial_name(recursive=recursive, is_partial=is_partial)
     plain = access_with_encryption_and_storage_class(cluster, {})
-    with Client(plain) as client:
+    with HttpClient(plain) as client:
         direction = _determine_copy_direction(client, source, target, recursive=recursive)
     access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
@@ -153,7 +154,7 @@ def cp(
             )
 
 
-def _determine_copy_direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
+def _determine_copy_direction(client: HttpClient, source: str, target: str, *, recursive: bool) -> Direction:
     """Decide whether the arguments mean an upload, a download or a copy inside the store.
 
     Raises click.UsageError if both are files or one may be either, and Refused (NoSuchBucket) if the source is neither
@@ -191,7 +192,7 @@ def _is_url(text: str) -> bool:
     return names.without_scheme(text) != text
 
 
-def _starts_with_bucket(client: Client, text: str) -> bool:
+def _starts_with_bucket(client: HttpClient, text: str) -> bool:
     """Return whether the argument begins with an existing bucket.
 
     AccessDenied counts as an existing bucket, because a user may have permissions for objects but not for their bucket.
@@ -215,7 +216,7 @@ def _explain_missing_bucket(access: ConnectionSettings, source: str, target: str
     except Refused as error:
         if error.code not in _MISSING_BUCKET_CODES:
             raise
-        with Client(access) as client:
+        with HttpClient(access) as client:
             if not (_is_url(source) or _starts_with_bucket(client, source)):
                 raise _missing_source_error(source) from error
             if not (_is_url(target) or _starts_with_bucket(client, target)):
@@ -258,12 +259,12 @@ def _copy_inside_store(
             yield f"copied {escape_for_terminal(str(origin))} to {escape_for_terminal(str(goal))}"
 
     def copy(
-        origin: names.Name, goal: names.Name, client: Client, _: object = None
+        origin: names.Name, goal: names.Name, client: HttpClient, _: object = None
     ) -> tuple[names.Name, names.Name, dict[str, Any]]:
         headers = kept.using(client).encryption_headers(goal, origin if keeps_encryption else None)
         return origin, goal, objects.copy(client, origin, goal, headers)
 
-    with print_results_on_exit(lines, quiet=as_json or quiet), Client(access) as client:
+    with print_results_on_exit(lines, quiet=as_json or quiet), HttpClient(access) as client:
         folder = names.parse_name(target)
         kept = EncryptionPreserver(client, folder.bucket)
         warn(leading_slash_warning(folder.key))
@@ -289,7 +290,7 @@ def _copy_inside_store(
 
 
 def _recursive_copy_pairs(
-    client: Client, origin: names.Name, goal: names.Name
+    client: HttpClient, origin: names.Name, goal: names.Name
 ) -> Iterator[tuple[names.Name, names.Name]]:
     prefix = names.with_trailing_slash(goal.key)
     for entry in listings.select_objects(client, origin):

@@ -15,8 +15,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from api.client import resume_state
-from api.client.names import Name, with_trailing_slash
+from api.client.names import with_trailing_slash
+from trilith._client import resume_state
+from trilith._client.names import Name
 
 UNCHANGED_S_MIN = 300
 """How long a file must have been unchanged before its fingerprint is cached (not measured).

@@ -8,7 +8,6 @@ from api.cli.options import BUCKET, TEXT, SelectedCluster, partial_name_option, 
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import names
-from api.client.http import Client
 from api.client.inventory import find_inventory, inventory_path, list_inventories, run_inventory_report
 from api.client.progress import escape_for_terminal
 from api.core.operations.inventory.configuration import (
@@ -22,6 +21,7 @@ from api.core.operations.inventory.configuration import (
 )
 from api.protocols.rest.inventory_schema import InventoryEntry
 from cluster.text import plural
+from trilith._client.http import HttpClient
 
 _DEFAULT_FIELDS = ("Size", "LastModifiedDate", "ETag", "StorageClass")
 _FREQUENCY = click.Choice(["daily", "weekly", "never"])
@@ -154,7 +154,7 @@ def run(bucket: str, name: str, cluster: SelectedCluster, as_json: bool) -> None
 
 
 def _save_inventory(
-    client: Client, bucket: str, given: InventoryConfiguration, frequency: str | None, *, as_json: bool
+    client: HttpClient, bucket: str, given: InventoryConfiguration, frequency: str | None, *, as_json: bool
 ) -> None:
     if frequency is not None:
         schedule = InventorySchedule("Weekly" if frequency == "weekly" else "Daily")

@@ -27,8 +27,6 @@ from api.cli.options import (
 )
 from api.cli.output import confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_file
-from api.client.http import Client, Response
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.lifecycle.configuration import (
     AbortUploads,
@@ -48,10 +46,12 @@ from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
-from cluster.folder_names import KeySelection
 from cluster.text import human_bytes
 from metaraft.protocol.commands.lifecycle import COLDNESS, Action
 from metaraft.protocol.level_limits import RAISED_LIMITS
+from trilith._client.http import HttpClient, Response
+from trilith._client.paths import bucket_path
+from trilith._protocol.folder_names import KeySelection
 
 _ACTION_NOUNS: dict[Action, str] = {
     "current": "object",
@@ -290,7 +290,7 @@ def plan(bucket: str, in_days: int, summary: bool, cluster: SelectedCluster, as_
     click.echo(f"would delete {what}; {examined:,} examined{f', {locked:,} kept by object lock' if locked else ''}")
 
 
-def _fetch_plan_pages(client: Client, bucket: str, rules: Configuration, days: int) -> Iterator[PlanPage]:
+def _fetch_plan_pages(client: HttpClient, bucket: str, rules: Configuration, days: int) -> Iterator[PlanPage]:
     query = {"days": str(days)}
     while True:
         page = msgspec.json.decode(
@@ -305,18 +305,18 @@ def _fetch_plan_pages(client: Client, bucket: str, rules: Configuration, days: i
 # ---- requests
 
 
-def _fetch_lifecycle(client: Client, bucket: str) -> BucketLifecycle:
+def _fetch_lifecycle(client: HttpClient, bucket: str) -> BucketLifecycle:
     return msgspec.json.decode(client.call("GET", f"{bucket_path(bucket)}/lifecycle").body(), type=BucketLifecycle)
 
 
-def _fetch_lifecycle_or_none(client: Client, bucket: str) -> BucketLifecycle | None:
+def _fetch_lifecycle_or_none(client: HttpClient, bucket: str) -> BucketLifecycle | None:
     with suppress_refused("NoSuchRule"):
         return _fetch_lifecycle(client, bucket)
     return None
 
 
 def _send_lifecycle_request(
-    client: Client,
+    client: HttpClient,
     method: str,
     bucket: str,
     rules: Configuration | None,

@@ -7,10 +7,11 @@ import click
 from api.cli.options import SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_object_name
-from api.client import listings, names
-from api.client.http import Client
+from api.client import names
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.schema import ObjectEntry, VersionEntry, VersionPage
+from trilith._client import listings
+from trilith._client.http import HttpClient
+from trilith._protocol.schema import ObjectEntry, VersionEntry, VersionPage
 
 type _Row = ObjectEntry | VersionEntry | str
 """An object, a version, or the name of a folder."""
@@ -47,7 +48,7 @@ def list_buckets(cluster: SelectedCluster, as_json: bool) -> None:
     _list_buckets(cluster.client(), as_json=as_json)
 
 
-def _list_buckets(client: Client, *, as_json: bool) -> None:
+def _list_buckets(client: HttpClient, *, as_json: bool) -> None:
     found = list(listings.list_buckets(client))
     if as_json:
         print_json({"buckets": [{"name": bucket.name, "created": bucket.created} for bucket in found]})
@@ -55,7 +56,7 @@ def _list_buckets(client: Client, *, as_json: bool) -> None:
         click.echo(f"{bucket.created}  {bucket.name}")
 
 
-def _list_rows(client: Client, name: names.Name, *, recursive: bool, versions: bool) -> Iterator[_Row]:
+def _list_rows(client: HttpClient, name: names.Name, *, recursive: bool, versions: bool) -> Iterator[_Row]:
     if name.selection.is_prefix:
         list_pages = listings.list_version_pages if versions else listings.list_object_pages
         for page in list_pages(client, name, "" if recursive else "/"):

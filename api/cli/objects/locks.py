@@ -21,14 +21,15 @@ from api.cli.options import (
 from api.cli.output import SkippedObjects, confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.cli.times import parse_future_time_option
-from api.client import listings, names, objects
-from api.client.http import Client, decode
-from api.client.paths import bucket_path, version_query
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.locks import RETENTION_DAYS_MAX, RETENTION_YEARS_MAX, DefaultRetention, RetentionMode
+from trilith._client import listings, objects
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path, version_query
 
 _version_option = version_option()
 _recursive_option = click.option(
@@ -163,7 +164,7 @@ def set_retention(
         print_message(f"Nobody can delete {escape_for_terminal(name)} before {end}, or shorten this retention.")
         confirm()
 
-    def change(client: Client, one: names.Name) -> None:
+    def change(client: HttpClient, one: names.Name) -> None:
         path, query = f"{bucket_path(one.bucket)}/retention", _object_lock_query_params(one, bypass=bypass)
         put_json(client, path, query, mode=mode, until=end).body()
 
@@ -190,7 +191,7 @@ def clear(
 ) -> None:
     """Remove the default retention of a bucket, or the retention of an object."""
 
-    def change(client: Client, one: names.Name) -> None:
+    def change(client: HttpClient, one: names.Name) -> None:
         client.call(
             "DELETE", f"{bucket_path(one.bucket)}/retention", query=_object_lock_query_params(one, bypass=bypass)
         ).body()
@@ -226,7 +227,7 @@ def _add_legal_hold_command(command_name: str, method: str, done: str, text: str
     def change_hold(
         name: str, recursive: bool, is_partial: bool, version: str | None, cluster: SelectedCluster, as_json: bool
     ) -> None:
-        def change(client: Client, one: names.Name) -> None:
+        def change(client: HttpClient, one: names.Name) -> None:
             client.call(
                 method, f"{bucket_path(one.bucket)}/hold", query=_object_lock_query_params(one, bypass=False)
             ).body()
@@ -250,9 +251,9 @@ def _object_lock_query_params(name: names.Name, *, bypass: bool) -> dict[str, st
 
 
 def _apply_lock_change_to_versions(
-    client: Client,
+    client: HttpClient,
     where: names.Name,
-    change: Callable[[Client, names.Name], None],
+    change: Callable[[HttpClient, names.Name], None],
     done: str,
     *,
     recursive: bool,
@@ -276,7 +277,7 @@ def _apply_lock_change_to_versions(
     skipped.exit_if_any_skipped()
 
 
-def _versions_below_prefix(client: Client, prefix: names.Name) -> Iterator[names.Name]:
+def _versions_below_prefix(client: HttpClient, prefix: names.Name) -> Iterator[names.Name]:
     versions = listings.select_versions(client, prefix)
     return (names.Name(prefix.bucket, one.key, one.version_id) for one in versions if not one.delete_marker)
 

@@ -32,19 +32,21 @@ from api.cli.options import (
 )
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_object_name
-from api.client import comparison, listings, multipart, names, objects
-from api.client.endpoint import ConnectionSettings, find_connection_settings
-from api.client.http import Client
-from api.client.name_collisions import NameCollisionGuard
+from api.client import comparison, names
+from api.client.endpoint import find_connection_settings
 from api.client.progress import ProgressMeter, escape_for_terminal
 from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
 from api.core.operations.permissions.sharing_schema import SharingChange
-from api.protocols.rest.schema import ObjectEntry
-from api.runtime.http.content_types import guess_content_type
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural
+from trilith._client import listings, multipart, objects
+from trilith._client.http import HttpClient
+from trilith._client.name_collisions import NameCollisionGuard
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.content_types import guess_content_type
+from trilith._protocol.schema import ObjectEntry
 
 _PER_FILE_ERRNOS = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """The errno values that affect only one file, so that a recursive download continues. After other errors, such as a
@@ -119,20 +121,22 @@ def upload(
     skipped = SkippedObjects()
     with (
         print_results_on_exit(lambda: _upload_result_lines(stored), notices, quiet=as_json or quiet),
-        Client(access) as client,
+        HttpClient(access) as client,
         progress_meter(quiet=as_json or quiet) as progress,
     ):
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
 
         def put_file(
-            file: Path, name: names.Name, client: Client, meter: ProgressMeter, *, replaces: bool = True
+            file: Path, name: names.Name, client: HttpClient, meter: ProgressMeter, *, replaces: bool = True
         ) -> dict[str, Any]:
             sent = headers | kept.using(client).encryption_headers(
                 name, name if replaces and keeps_encryption else None
             )
             return multipart.put_file(access, client, file, name, meter, sent, options, notices.append)
 
-        def put_if_changed(file: Path, name: names.Name, client: Client, meter: ProgressMeter) -> dict[str, Any] | str:
+        def put_if_changed(
+            file: Path, name: names.Name, client: HttpClient, meter: ProgressMeter
+        ) -> dict[str, Any] | str:
             entry, kind = find_stored(client, name), content_type or guess_content_type(file.name)
             with refuse_unreadable_file():
                 if (
@@ -318,7 +322,7 @@ def download(
     skipped = SkippedObjects()
     with (
         print_results_on_exit(lambda: _download_result_lines(fetched), quiet=as_json or quiet),
-        Client(access) as client,
+        HttpClient(access) as client,
         progress_meter(quiet=as_json or quiet) as progress,
     ):
         if target == "-":
@@ -326,7 +330,7 @@ def download(
             return
 
         def fetch(
-            key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool = False
+            key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool = False
         ) -> dict[str, Any]:
             size = objects.get_file(client, names.Name(name.bucket, key, version), file, meter, is_new=is_new)
             return {"key": key, "file": str(file), "size": size}
@@ -348,7 +352,7 @@ def download(
 class Fetch[T](Protocol):
     """Downloads one object to its file. `is_new` is for `objects.get_file`."""
 
-    def __call__(self, key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> T: ...
+    def __call__(self, key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> T: ...
 
 
 def fetch_objects_into_folder[T](
@@ -366,7 +370,7 @@ def fetch_objects_into_folder[T](
     Raises Refused (NotAFolder) if `folder` is not a directory and cannot be created.
     """
 
-    def run(key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> T:
+    def run(key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> T:
         with _refuse_unwritable_file():
             return fetch(key, file, client, meter, is_new=is_new)
 
@@ -415,14 +419,14 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
             )
 
 
-def list_downloadable_objects(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
+def list_downloadable_objects(client: HttpClient, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """Yield the objects that can be downloaded as files. This skips the empty objects whose keys end with a slash,
     which some programs store as folder markers."""
     entries = listings.select_objects(client, name, checked=checked)
     return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
-def require_objects_below_prefix(client: Client, prefix: names.Name) -> None:
+def require_objects_below_prefix(client: HttpClient, prefix: names.Name) -> None:
     """Check that at least one key begins with the prefix, and raise Refused (NoSuchKey) otherwise. An empty prefix
     always passes, because a bucket may be empty."""
     if not prefix.key or listings.first_key(client, prefix) is not None:
@@ -436,7 +440,7 @@ def require_objects_below_prefix(client: Client, prefix: names.Name) -> None:
 
 
 @contextlib.contextmanager
-def _suggest_recursive_on_error(client: Client, name: names.Name) -> Iterator[None]:
+def _suggest_recursive_on_error(client: HttpClient, name: names.Name) -> Iterator[None]:
     """If the name is a folder of keys and not an object, replace the error by one that suggests `get -r`."""
     try:
         yield
@@ -488,7 +492,7 @@ def print_results_on_exit(
 def cat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
     with (
-        Client(access_with_encryption_and_storage_class(cluster, encryption)) as client,
+        HttpClient(access_with_encryption_and_storage_class(cluster, encryption)) as client,
         progress_meter(quiet=as_json) as progress,
     ):
         objects.download_to_standard_output(client, names.parse_name_with_key(name, version), progress)
@@ -572,7 +576,7 @@ def stat(
         with cluster.client() as client:
             show_chunks(client, names.parse_name_with_key(name, version), as_json=as_json)
         return
-    with Client(access_with_encryption_and_storage_class(cluster, encryption)) as client:
+    with HttpClient(access_with_encryption_and_storage_class(cluster, encryption)) as client:
         metadata = objects.stat(
             client, names.parse_name(name) if version is None else names.parse_name_with_key(name, version)
         )

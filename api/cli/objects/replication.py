@@ -14,8 +14,6 @@ from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.replication.configuration import (
     ARN_PREFIX,
@@ -37,8 +35,10 @@ from api.protocols.rest.replication_schema import (
     VerifyRequest,
 )
 from cluster.errors import Refused, suppress_refused
-from cluster.folder_names import KeySelection
 from cluster.text import human_bytes, plural
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.folder_names import KeySelection
 
 _NO_REPLICATION = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.2
@@ -180,7 +180,7 @@ def verify(
         raise Refused("ReplicationFailed", f"the comparison of {bucket!r} was cancelled")
 
 
-def _report_replication(client: Client, bucket: str, *, wait: bool, as_json: bool) -> None:
+def _report_replication(client: HttpClient, bucket: str, *, wait: bool, as_json: bool) -> None:
     """Print the state of a bucket's replication. With `wait`, first wait for the targets, and raise Refused
     (ReplicationFailed) if one cannot catch up."""
     if not wait:
@@ -207,7 +207,7 @@ def _is_sending_older_versions(moment: float, link: LinkState) -> bool:
     return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
 
 
-def _request_replication_recheck(client: Client, bucket: str) -> None:
+def _request_replication_recheck(client: HttpClient, bucket: str) -> None:
     """Ask the steward to recheck the bucket's replication to each target, so that a waiting command does not stop
     because of outdated state."""
     with suppress_refused("AccessDenied"):
@@ -215,7 +215,7 @@ def _request_replication_recheck(client: Client, bucket: str) -> None:
 
 
 def _wait_for_replication_targets(
-    client: Client, bucket: str, target: str | None, keeps_waiting: Callable[[LinkState], bool]
+    client: HttpClient, bucket: str, target: str | None, keeps_waiting: Callable[[LinkState], bool]
 ) -> BucketReplication:
     """Poll the bucket's replication state until `keeps_waiting` is false for `target` (for all targets if it is None),
     and return that state."""
@@ -250,7 +250,7 @@ def _require_replication_complete(bucket: str, found: BucketReplication) -> None
         raise Refused("ReplicationFailed", "; ".join(faults) or f"the bucket {bucket!r} is not replicated")
 
 
-def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
+def _resend_missing_versions(client: HttpClient, bucket: str, target: str) -> None:
     """Start a comparison with the target, with repair, to resend the versions that the target has lost. The normal
     replication of existing versions would skip them, because they were sent before."""
     client.send_json("POST", _verification_api_path(bucket), VerifyRequest(target, repair=True)).body()
@@ -306,13 +306,13 @@ def _without_rules_for_target(config: Configuration, bucket: str, target: str | 
     return replace(config, rules=tuple(rule for rule in config.rules if target not in (None, rule.target)))
 
 
-def _fetch_replication(client: Client, bucket: str) -> BucketReplication:
+def _fetch_replication(client: HttpClient, bucket: str) -> BucketReplication:
     with suppress_refused("NoSuchRule"):
         return decode(client.call("GET", f"{bucket_path(bucket)}/replication"), BucketReplication)
     return _NO_REPLICATION
 
 
-def _store_replication_config(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
+def _store_replication_config(client: HttpClient, bucket: str, current: BucketReplication, new: Configuration) -> None:
     """Store the new replication configuration, or delete it if it has no rules. A concurrent change is refused instead
     of being overwritten."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{current.tag}"'}
@@ -326,7 +326,7 @@ def _store_replication_config(client: Client, bucket: str, current: BucketReplic
 
 
 def _store_replication_and_enable_versioning(
-    client: Client, bucket: str, current: BucketReplication, new: Configuration
+    client: HttpClient, bucket: str, current: BucketReplication, new: Configuration
 ) -> None:
     """Store the replication configuration, and enable versioning if the bucket needs it. Versioning cannot be turned
     off again, so it is enabled only if nothing else is wrong."""
@@ -346,7 +346,7 @@ def _store_replication_and_enable_versioning(
 # ---- the output
 
 
-def _print_replication(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
+def _print_replication(client: HttpClient, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
     failures, differences = [], []
     with suppress_refused("AccessDenied"):  # a user who may not list the bucket's keys sees only the replication counts
         if any(link.waiting for link in found.links):

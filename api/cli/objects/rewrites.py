@@ -9,11 +9,11 @@ import msgspec
 
 from api.cli.options import plan_option
 from api.cli.output import print_json, print_message
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.schema import RewritePlan, Rewriting
 from cluster.text import human_bytes, human_seconds, plural
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import RewritePlan, Rewriting
 
 REMAINING_PLAINTEXT_NOTICE = """\
 note: the objects are encrypted in the background; `trilith bucket show` shows the progress. Even afterwards:
@@ -30,13 +30,13 @@ def object_rewrite_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return existing(plan_option(function))
 
 
-def encrypt_existing(client: Client, bucket: str) -> None:
+def encrypt_existing(client: HttpClient, bucket: str) -> None:
     """Start encrypting the bucket's unencrypted versions, and print which data remains readable afterwards."""
     client.call("PUT", f"{bucket_path(bucket)}/encryption/existing").body()
     print_message(REMAINING_PLAINTEXT_NOTICE)
 
 
-def print_rewrite_plan(client: Client, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
+def print_rewrite_plan(client: HttpClient, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
     """Print the estimated size and duration of a rewrite. The values in `options` that are not None are sent as query
     parameters."""
     query = {name: str(value) for name, value in options.items() if value is not None}

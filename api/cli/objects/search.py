@@ -10,14 +10,15 @@ import click
 from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, partial_name_option, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
-from api.client import listings, names, objects
-from api.client.http import Client
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.search import search_objects
-from api.protocols.rest.schema import ObjectEntry
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
 from metaraft.protocol.search import ANY_VALUE, Filter
+from trilith._client import listings, objects
+from trilith._client.http import HttpClient
+from trilith._protocol.schema import ObjectEntry
 
 
 @click.command()
@@ -125,7 +126,7 @@ def du(where: str, is_partial: bool, cluster: SelectedCluster, as_json: bool) ->
         click.echo(f"{human_bytes(row['bytes']):>12}  {row['objects']:>10}  {escape_for_terminal(row['name'])}")
 
 
-def _usage_by_bucket(client: Client) -> tuple[Counter[str], Counter[str]]:
+def _usage_by_bucket(client: HttpClient) -> tuple[Counter[str], Counter[str]]:
     """Return the number and total size of the objects in each bucket, from the usage counters in the metadata."""
     counts, sizes = Counter[str](), Counter[str]()
     for bucket in listings.list_buckets(client):
@@ -134,7 +135,7 @@ def _usage_by_bucket(client: Client) -> tuple[Counter[str], Counter[str]]:
     return counts, sizes
 
 
-def _usage_by_folder(client: Client, where: names.Name) -> tuple[Counter[str], Counter[str]]:
+def _usage_by_folder(client: HttpClient, where: names.Name) -> tuple[Counter[str], Counter[str]]:
     """Return the object count and total size of each folder and object directly below a prefix."""
     counts, sizes = Counter[str](), Counter[str]()
     start = where.key.rfind("/") + 1

@@ -17,13 +17,14 @@ from api.cli.options import BUCKET, TEXT, SelectedCluster, read_json_or_xml_file
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_object_name
 from api.client import names
-from api.client.endpoint import ConnectionSettings, find_connection_settings
-from api.client.http import Client
-from api.client.names import Name
+from api.client.endpoint import find_connection_settings
 from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.text import decode_json, plural
+from trilith._client.http import HttpClient
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
 
 _version_option = version_option("Use this version of the object instead of the current one.")
 
@@ -204,7 +205,7 @@ def _send_setting_request(
 ) -> bytes:
     """Send a request for a setting (`cors`, `tagging`) of a bucket or an object. Returns the body of the response."""
     link = urlsplit(presigned_link(access, method, name, _LINK_LIFETIME_S, time.time(), setting=setting))
-    with Client(access) as client:
+    with HttpClient(access) as client:
         return client.call(
             method,
             f"{link.path}?{link.query}",

@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 
 from api.cli.output import print_message
-from api.client.http import Client, decode
-from api.client.names import Name
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.permissions.sharing_schema import Removal, SharingChange, SharingChanges
 from cluster.errors import suppress_refused
+from trilith._client.http import HttpClient, decode
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
 
 _NOTHING_TO_END = ("AccessDenied", "Unauthorized", "NoSuchPath")
 """The errors for a caller who may delete nothing in the bucket, and from a host of an older release."""
@@ -21,7 +21,7 @@ def removal_of(name: Name, *, recursive: bool) -> Removal:
     return Removal(() if name.selection.is_prefix else (name.key,), (name.selection.folder,))
 
 
-def end_sharing(client: Client, bucket: str, removal: Removal, *, plan: bool = False) -> list[SharingChange]:
+def end_sharing(client: HttpClient, bucket: str, removal: Removal, *, plan: bool = False) -> list[SharingChange]:
     """End the sharing of some names, and return the changes. With `plan`, change nothing."""
     with suppress_refused(*_NOTHING_TO_END):
         path = f"{bucket_path(bucket)}/removals{'/plan' * plan}"
@@ -29,7 +29,7 @@ def end_sharing(client: Client, bucket: str, removal: Removal, *, plan: bool = F
     return []
 
 
-def plan_bucket_removal(client: Client, bucket: str) -> list[SharingChange]:
+def plan_bucket_removal(client: HttpClient, bucket: str) -> list[SharingChange]:
     """Return the permissions that end with a bucket."""
     with suppress_refused(*_NOTHING_TO_END):
         return decode(client.call("GET", f"{bucket_path(bucket)}/removals/bucket"), SharingChanges).changes

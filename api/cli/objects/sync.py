@@ -51,17 +51,19 @@ from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
-from api.client import comparison, multipart, names, objects
-from api.client.endpoint import ConnectionSettings, find_connection_settings
-from api.client.http import Client
-from api.client.name_collisions import fold_case_and_unicode
-from api.client.names import Name
+from api.client import comparison, names
+from api.client.endpoint import find_connection_settings
 from api.client.progress import ProgressMeter, escape_for_terminal
 from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
-from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes
+from trilith._client import multipart, objects
+from trilith._client.http import HttpClient
+from trilith._client.name_collisions import fold_case_and_unicode
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import ObjectEntry
 
 LONG_UPLOAD_S = 150
 """The upload duration above which a file that changed during its upload is uploaded again immediately. After a shorter
@@ -155,7 +157,10 @@ def sync(
     access = find_connection_settings(*cluster)
     result = SyncResult()
     try:
-        with Client(access) as client, progress_meter(quiet=as_json or quiet, in_bytes="folder" in kinds) as progress:
+        with (
+            HttpClient(access) as client,
+            progress_meter(quiet=as_json or quiet, in_bytes="folder" in kinds) as progress,
+        ):
             if kinds[1] == "bucket":
                 warn(leading_slash_warning(names.parse_name(target).key))
             if "folder" not in kinds:
@@ -216,7 +221,7 @@ def _classify_as_folder_or_bucket(text: str) -> Literal["folder", "bucket"] | No
 
 def sync_to_bucket(
     access: ConnectionSettings,
-    client: Client,
+    client: HttpClient,
     folder: Path,
     target: Name,
     options: SyncOptions,
@@ -234,7 +239,9 @@ def sync_to_bucket(
         )
     kept = EncryptionPreserver(client, target.bucket)
 
-    def store(file: Path, name: Name, entry: ObjectEntry | None, client: Client, meter: ProgressMeter) -> Change | None:
+    def store(
+        file: Path, name: Name, entry: ObjectEntry | None, client: HttpClient, meter: ProgressMeter
+    ) -> Change | None:
         with refuse_unreadable_file():
             if entry is not None and _is_file_already_uploaded(client, target.bucket, entry, file, options, equal):
                 return None
@@ -317,7 +324,7 @@ def _print_kept_folder(description: str) -> None:
 
 def _upload_file(
     access: ConnectionSettings,
-    client: Client,
+    client: HttpClient,
     file: Path,
     name: Name,
     progress: ProgressMeter,
@@ -342,7 +349,7 @@ def _upload_file(
 
 
 def _is_file_already_uploaded(
-    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
+    client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
 ) -> bool:
     file_stat = stat_for_fingerprint(file)
     if entry.unreadable is True or file_stat.st_size != entry.size:
@@ -356,7 +363,7 @@ def _is_file_already_uploaded(
 
 def _sync_to_folder(
     access: ConnectionSettings,
-    client: Client,
+    client: HttpClient,
     source: Name,
     folder: Path,
     options: SyncOptions,
@@ -375,7 +382,7 @@ def _sync_to_folder(
         folder, (folder / key.removeprefix(prefix) for key in remote_objects), force=options.force
     )
 
-    def fetch(key: str, file: Path, client: Client, meter: ProgressMeter, *, is_new: bool) -> Change | None:
+    def fetch(key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> Change | None:
         entry = remote_objects[key]
         kept.append(file)
         if not is_new and file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
@@ -399,7 +406,7 @@ def _sync_to_folder(
 
 
 def _is_object_already_downloaded(
-    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions
+    client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions
 ) -> bool:
     file_stat = file.stat()
     if file_stat.st_size != entry.size:
@@ -444,7 +451,7 @@ def _delete_extra_files(
 
 def _sync_between_buckets(
     access: ConnectionSettings,
-    client: Client,
+    client: HttpClient,
     source: Name,
     target: Name,
     options: SyncOptions,
@@ -463,7 +470,9 @@ def _sync_between_buckets(
     copies, _ = _objects_below_prefix(client, target, options.excluded, checked=True)
     kept = EncryptionPreserver(client, target.bucket)
 
-    def copy(entry: ObjectEntry, key: str, existing: ObjectEntry | None, client: Client, _: object) -> Change | None:
+    def copy(
+        entry: ObjectEntry, key: str, existing: ObjectEntry | None, client: HttpClient, _: object
+    ) -> Change | None:
         origin, goal = Name(source.bucket, entry.key), Name(target.bucket, key)
         if existing is not None and comparison.is_copy_of(client, (goal, existing), (origin, entry)):
             return None
@@ -489,7 +498,7 @@ def _sync_between_buckets(
 
 
 def _objects_below_prefix(
-    client: Client, target: Name, excluded: Exclusions, *, checked: bool = False
+    client: HttpClient, target: Name, excluded: Exclusions, *, checked: bool = False
 ) -> tuple[dict[str, ObjectEntry], list[str]]:
     """Return the objects to synchronize by their keys, and the relative names of the excluded objects."""
     below = Name(target.bucket, names.with_trailing_slash(target.key))

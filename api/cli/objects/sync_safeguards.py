@@ -18,12 +18,13 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.names import Name, is_valid_file_name, with_trailing_slash
-from api.client.resume_state import state_folder
+from api.client.names import with_trailing_slash
 from cluster.errors import UNDECODABLE
 from cluster.host_files import BACKUP_FOLDER, COPY_FILE
 from cluster.twin_files import FORMAT_NAME
 from cluster.volumes import is_mount_point
+from trilith._client.names import Name, is_valid_file_name
+from trilith._client.resume_state import state_folder
 
 _CLUSTER_FILES = (
     ("cluster.toml", "cluster.key"),

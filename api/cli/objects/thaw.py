@@ -13,13 +13,14 @@ from api.cli.options import (
 )
 from api.cli.output import print_json
 from api.cli.shell.names import complete_object_name
-from api.client import listings, names
-from api.client.http import Client, decode
-from api.client.paths import bucket_path, version_query
+from api.client import names
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
+from trilith._client import listings
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path, version_query
 
 
 @click.command()
@@ -62,14 +63,14 @@ def thaw(
         )
 
 
-def _restore_archived_object(client: Client, name: names.Name, days: int) -> str:
+def _restore_archived_object(client: HttpClient, name: names.Name, days: int) -> str:
     """Restore one archived object for `days`, and return the time at which the restored copy expires."""
     query = {"key": name.key, "days": str(days), **version_query(name)}
     response = client.call("POST", f"{bucket_path(name.bucket)}/restore", query=query)
     return decode(response, dict[str, str])["restored_until"]
 
 
-def _restore_archived_prefix(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
+def _restore_archived_prefix(client: HttpClient, prefix: names.Name, days: int) -> tuple[int, str | None]:
     """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
     expires."""
     count, first = 0, None

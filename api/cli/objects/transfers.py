@@ -16,11 +16,11 @@ lazy from concurrent.futures import Future, ThreadPoolExecutor, wait
 import click
 
 from api.cli.output import SkippedObjects
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
-from api.client.multipart import LARGE_BYTES
 from api.client.progress import ProgressMeter
 from cluster.errors import Unavailable
+from trilith._client.http import HttpClient
+from trilith._client.multipart import LARGE_BYTES
+from trilith._client.settings import ConnectionSettings
 
 JOBS = 16
 """The default number of files that are transferred at once."""
@@ -35,7 +35,7 @@ jobs_option = click.option(
 )
 quiet_option = click.option("-q", "--quiet", is_flag=True, help="Print only failures, and show no progress bar.")
 
-type Step[T] = Callable[[Client, ProgressMeter], T]
+type Step[T] = Callable[[HttpClient, ProgressMeter], T]
 
 
 class _Submitted(NamedTuple):
@@ -57,7 +57,7 @@ class Transfers:
         self._access, self._jobs, self._progress, self.skipped = access, jobs or JOBS, progress, skipped
         self._pool = ThreadPoolExecutor(self._jobs, thread_name_prefix="transfer")
         self._submitted: deque[_Submitted] = deque()
-        self._clients: dict[int, Client] = {}
+        self._clients: dict[int, HttpClient] = {}
         self._stopping = threading.Event()
         self._limit = _ConcurrencyLimit(self._jobs)
 
@@ -95,7 +95,7 @@ class Transfers:
 
     def _run[T](self, step: Step[T], size: int) -> T:
         if (client := self._clients.get(threading.get_ident())) is None:
-            client = self._clients[threading.get_ident()] = Client(self._access, pause=self._pause)
+            client = self._clients[threading.get_ident()] = HttpClient(self._access, pause=self._pause)
         meter = _ShareOfProgress(self._progress, self._stopping)
         try:
             while True:

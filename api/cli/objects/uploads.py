@@ -6,9 +6,10 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import BUCKET, SelectedCluster, partial_name_option, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_object_name
-from api.client import listings, names
-from api.client.paths import upload_path
+from api.client import names
 from api.client.progress import escape_for_terminal
+from trilith._client import listings
+from trilith._client.paths import upload_path
 
 
 @click.group(cls=CommandGroup)

@@ -10,14 +10,15 @@ from api.cli.options import SelectedCluster, partial_name_option, uses_object_po
 from api.cli.output import print_message
 from api.cli.shell.names import complete_object_name
 from api.cli.times import parse_time_and_print_interpretation
-from api.client import listings, names
-from api.client.http import Client, decode
-from api.client.paths import bucket_path
+from api.client import names
 from api.client.progress import escape_for_terminal
-from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, Unavailable, translate_refusal
 from cluster.text import printable_json
+from trilith._client import listings
+from trilith._client.http import HttpClient, decode
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import BucketFeed, ChangeEntry, ChangePage
 
 _RETRY_S = 1.0
 
@@ -50,7 +51,7 @@ def watch(
             click.echo(printable_json(msgspec.json.encode(change)) if as_json else _format_change(change))
 
 
-def set_change_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
+def set_change_feed(client: HttpClient, bucket: str, *, on: bool) -> BucketFeed:
     """Turn the change feed of a bucket on or off, and return its new state."""
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", {"feed": on}), BucketFeed)
 
@@ -65,7 +66,7 @@ def describe_feed(found: BucketFeed) -> str:
     return escape_for_terminal(f"change feed on{reason}{since}{full}")
 
 
-def _fetch_first_change_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
+def _fetch_first_change_page(client: HttpClient, where: names.Name, since: str | None) -> ChangePage:
     try:
         return _fetch_change_page(client, where, None if since is None else _normalize_since_option(since), waits=False)
     except Refused as error:
@@ -91,7 +92,7 @@ def _normalize_since_option(since: str) -> str:
     return since if time_ms is None else iso_time(time_ms)
 
 
-def _follow_changes(client: Client, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:
+def _follow_changes(client: HttpClient, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:
     yield from page.changes
     logged = False
     while waits or page.more:
@@ -108,7 +109,7 @@ def _follow_changes(client: Client, where: names.Name, page: ChangePage, *, wait
             yield from page.changes
 
 
-def _without_siblings(client: Client, where: names.Name, changes: Iterable[ChangeEntry]) -> Iterator[ChangeEntry]:
+def _without_siblings(client: HttpClient, where: names.Name, changes: Iterable[ChangeEntry]) -> Iterator[ChangeEntry]:
     """Yield the changes of the keys that the name selects. Raises Refused (PartialName) if a sibling changes before the
     object or the folder is known to exist."""
     exists = False
@@ -120,7 +121,7 @@ def _without_siblings(client: Client, where: names.Name, changes: Iterable[Chang
         exists = True
 
 
-def _fetch_change_page(client: Client, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:
+def _fetch_change_page(client: HttpClient, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:
     query = {"prefix": where.key} | ({} if since is None else {"since": since}) | ({} if waits else {"wait": "0"})
     return decode(client.call("GET", f"{bucket_path(where.bucket)}/changes", query=query), ChangePage)
 

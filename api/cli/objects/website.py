@@ -12,13 +12,13 @@ from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
 from api.client.endpoint import find_connection_settings
-from api.client.http import Client, decode
-from api.client.names import Name
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.settings.website import Website, validate_website
 from api.protocols.rest.websites_schema import WebsiteReport
 from cluster.errors import Refused, suppress_refused
+from trilith._client.http import HttpClient, decode
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
 
 _INDEX, _ERROR = "index.html", "404.html"
 
@@ -71,7 +71,7 @@ def website(
         raise click.UsageError("--delete needs DIR")
     access, path, result = find_connection_settings(*cluster), f"{bucket_path(bucket)}/website", SyncResult()
     hidden = _HiddenFiles()
-    with Client(access) as client:
+    with HttpClient(access) as client:
         if changes:
             exists, current = _fetch_website(client, bucket)
             wanted = _build_website_config(current, folder, index, error)
@@ -106,7 +106,7 @@ def website(
     result.skipped.exit_if_any_skipped()
 
 
-def _fetch_website(client: Client, bucket: str) -> tuple[bool, Website | None]:
+def _fetch_website(client: HttpClient, bucket: str) -> tuple[bool, Website | None]:
     """Return whether the bucket exists, and its website configuration if it has one."""
     with suppress_refused("NoSuchBucket"):
         return True, decode(client.call("GET", f"{bucket_path(bucket)}/website"), WebsiteReport).website
@@ -129,7 +129,7 @@ def _build_website_config(
     return validate_website(Website(index, error, current.rules))
 
 
-def _open_bucket(client: Client, bucket: str, website: Website, *, confirmed: bool) -> None:
+def _open_bucket(client: HttpClient, bucket: str, website: Website, *, confirmed: bool) -> None:
     """Let everybody read the bucket. Raises Refused (BucketNotEmpty) if that would expose private objects and
     `confirmed` is not set."""
     path = bucket_path(bucket)

@@ -8,9 +8,10 @@ from collections.abc import Callable
 import click
 from click.shell_completion import CompletionItem
 
-lazy from api.client import listings, names
+lazy from api.client import names
 lazy from api.client.endpoint import find_connection_settings
-lazy from api.client.http import Client
+lazy from trilith._client import listings
+lazy from trilith._client.http import HttpClient
 
 TIMEOUT_S = 1.5
 """The time limit for looking up shell completions in the cluster. It is short, because the user is waiting at the
@@ -79,7 +80,7 @@ def _run_with_timeout(seconds: float, act: Callable[[], None]) -> None:
 def _list_matching_names(directory: str | None, endpoint: str | None, incomplete: str, only_buckets: bool) -> list[str]:
     name = names.without_scheme(incomplete)
     scheme = incomplete.removesuffix(name)
-    with Client(find_connection_settings(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:
+    with HttpClient(find_connection_settings(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:
         bucket, slash, _ = name.partition("/")
         if not slash or only_buckets:
             end = "" if only_buckets else "/"

@@ -12,7 +12,6 @@ from api.cli.options import TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.users.iam import IamClient
 from api.cli.users.keys import BucketPermissionsCommand, permission_options, permission_request_fields
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.access.permissions import (
     DISABLED_GROUP,
@@ -23,6 +22,7 @@ from api.core.access.permissions import (
     merge_grants,
     parse_permissions_policy,
 )
+from trilith._client.paths import bucket_path
 
 _name_argument = click.argument("name", type=TEXT)
 

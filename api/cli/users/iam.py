@@ -6,12 +6,12 @@ from urllib.parse import quote
 
 from api.cli.output import print_message
 from api.client.endpoint import find_connection_settings
-from api.client.http import Client
 from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.client.s3 import S3Client, call_iam, server_reason_of
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
+from trilith._client.http import HttpClient
 
 
 class IamClient:
@@ -69,7 +69,7 @@ class IamClient:
                     "if the user has a separate account, run this command with the root key on a host of the cluster"
                 )
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
-            with Client(find_operator_port_settings(str(self._folder), None)) as operator:
+            with HttpClient(find_operator_port_settings(str(self._folder), None)) as operator:
                 response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
                 response.body()
                 if warning := response.headers.get("x-warning"):

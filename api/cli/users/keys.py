@@ -30,16 +30,16 @@ from api.cli.options import (
     warn,
 )
 from api.cli.output import print_json
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import prefix_warning
 from api.core.access.permissions import refuse_partial_names
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
-from cluster.folder_names import PARTIAL_NAME_OPTION
 from cluster.identity import random_credentials, read_credentials
 from cluster.input_files import input_file_name, read_secret, read_text
 from cluster.local.key_files import record_given_secret, replace_root_secret
+from trilith._client.http import HttpClient, decode
+from trilith._protocol.folder_names import PARTIAL_NAME_OPTION
 lazy from api.host.sharing import ChangePublisher
 lazy from cluster.host_files import ROOT_KEY
 
@@ -298,7 +298,7 @@ def new_key_request_fields(
     return body | granted
 
 
-def post_json(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+def post_json(client: HttpClient, path: str, body: dict[str, Any]) -> dict[str, Any]:
     """POST a JSON object, and return the decoded response."""
     return decode(client.send_json("POST", path, body), dict[str, Any])
 
@@ -335,7 +335,7 @@ def access_key_listing_columns(access_key: KeyDetails) -> Iterator[str]:
         yield f"({access_key.description})"
 
 
-def list_all_users(client: Client) -> Iterator[DetailedUserEntry]:
+def list_all_users(client: HttpClient) -> Iterator[DetailedUserEntry]:
     """Yield all users with their permissions and keys, sorted by name."""
     after: str | None = ""
     while after is not None:

@@ -17,12 +17,12 @@ from api.cli.options import (
     yes_option,
 )
 from api.cli.output import confirm, print_json, print_message, progress_meter
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
 from cluster.input_files import read_nonempty_file, read_secret, read_text
 from cluster.text import plural
+from trilith._client.http import HttpClient, decode
 
 _POLL_S = 0.5
 
@@ -209,7 +209,7 @@ def _kms_request_body(users: tuple[str, ...], **options: str | None) -> dict[str
     return body | ({"users": [] if users == (_NOBODY,) else users} if users else {})
 
 
-def _wait_until_data_keys_rewrapped(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
+def _wait_until_data_keys_rewrapped(client: HttpClient, entry: NamedKeyEntry) -> NamedKeyEntry:
     """Poll the KMS key until the data keys of all its objects are rewrapped (encrypted again with its newest version),
     and return its final state.
 
@@ -238,7 +238,7 @@ def _wait_until_data_keys_rewrapped(client: Client, entry: NamedKeyEntry) -> Nam
     return entry
 
 
-def _require_kms_key_usable(client: Client, name: str) -> None:
+def _require_kms_key_usable(client: HttpClient, name: str) -> None:
     # Fetch the list of all KMS keys, because only that request checks the connection to Vault.
     for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:
         if entry.name == name and entry.problem:

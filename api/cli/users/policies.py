@@ -18,11 +18,11 @@ from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file
 from api.cli.users.iam import IamClient
 from api.cli.users.named_policies import add, attach, detach, fetch_policy_document, remove_policy, show_all
-from api.client.http import decode
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.operator.schema import Explanation, PolicyChecked
 from cluster.text import printable_json
+from trilith._client.http import decode
+from trilith._client.paths import bucket_path
 
 
 @click.group(cls=CommandGroup, commands={"list": show_all, "add": add, "attach": attach, "detach": detach})

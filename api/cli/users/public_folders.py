@@ -7,15 +7,18 @@ from urllib.parse import quote
 import click
 
 from api.cli.output import print_json, print_message
-from api.client.http import Client, decode
-from api.client.names import Name, with_trailing_slash
-from api.client.paths import bucket_path
+from api.client.names import with_trailing_slash
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from trilith._client.http import HttpClient, decode
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
 
 
-def make_folder_public(client: Client, name: Name, origin: Callable[[], str], *, listing: bool, as_json: bool) -> None:
+def make_folder_public(
+    client: HttpClient, name: Name, origin: Callable[[], str], *, listing: bool, as_json: bool
+) -> None:
     """Make a folder publicly readable, and print the base URL of its objects."""
     if (folder := with_trailing_slash(name.key)) != name.key:
         raise click.UsageError(f"--public is for a folder, such as {name}/; for one object, give --expires never")
@@ -36,7 +39,7 @@ def make_folder_public(client: Client, name: Name, origin: Callable[[], str], *,
     print_message(f"everybody may read the objects below this address, {lists}")
 
 
-def make_folder_private(client: Client, name: Name, *, as_json: bool) -> None:
+def make_folder_private(client: HttpClient, name: Name, *, as_json: bool) -> None:
     """Make a public folder private again.
 
     Raises Refused (StillPublic) if the public may still access or list keys in it. Exits with NOT_FOUND if the folder

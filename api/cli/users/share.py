@@ -13,12 +13,14 @@ from api.cli.options import DurationType, dir_option, json_option, version_optio
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
 from api.cli.users import public_folders, stored_links
-from api.client import names, objects
-from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
-from api.client.http import Client
+from api.client import names
+from api.client.endpoint import find_connection_settings
 from api.client.presigned import presigned_link
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
+from trilith._client import objects
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings, require_endpoint
 
 _CONTAINER_MARKER_PATHS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
 """Paths whose existence shows that the command runs in a container. A container cannot find out under which number its
@@ -96,7 +98,7 @@ def share(
     if not (target.key or is_folder or lists or revoke_id is not None or private):
         raise click.UsageError(f"{name!r} has no key; write BUCKET/KEY, or {name}/ for the whole bucket")
     access, shown_endpoint = _find_access_and_link_endpoint(directory, endpoint)
-    with Client(access) as client:
+    with HttpClient(access) as client:
         if revoke_id is not None:
             return stored_links.revoke_share_link(client, target.bucket, revoke_id, as_json=as_json)
         if private:

@@ -9,15 +9,17 @@ from urllib.parse import quote
 import click
 
 from api.cli.output import format_table, print_json, print_message
-from api.client import listings
-from api.client.http import Client, decode
-from api.client.names import Name
-from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
+from trilith._client import listings
+from trilith._client.http import HttpClient, decode
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path
 
 
-def create_share_link(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
+def create_share_link(
+    client: HttpClient, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool
+) -> None:
     """Create and print a revocable link that is valid for `lasts_s` seconds, or forever if that is 0."""
     body = {"key": target.key, "expires_s": lasts_s, "version": target.version}
     try:
@@ -40,7 +42,9 @@ def create_share_link(client: Client, target: Name, lasts_s: int, origin: Callab
     )
 
 
-def print_links_and_public_folders(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
+def print_links_and_public_folders(
+    client: HttpClient, where: Name, origin: Callable[[], str], *, as_json: bool
+) -> None:
     """Print the stored links below a name, and the public folders if the caller may read the bucket's policy."""
     found = decode(client.call("GET", _share_links_api_path(where.bucket)), dict[str, Any])["links"]
     links, access = [_link_with_url(one, origin) for one in found if where.selection.selects(one["key"])], {}
@@ -82,7 +86,7 @@ def print_links_and_public_folders(client: Client, where: Name, origin: Callable
         click.echo(f"{'' if one['certain'] else 'possibly '}public through {escape_for_terminal(one['by'])}")
 
 
-def revoke_share_link(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
+def revoke_share_link(client: HttpClient, bucket: str, link_id: str, *, as_json: bool) -> None:
     """Revoke a stored link. `link_id` is the link's id or its entire URL."""
     link_id = link_id.rpartition("=")[2][:12] if "=" in link_id else link_id
     client.call("DELETE", f"{_share_links_api_path(bucket)}/{quote(link_id, safe='')}").body()

@@ -28,10 +28,10 @@ from api.cli.users.keys import (
     post_json,
     print_new_credentials,
 )
-from api.client.http import decode
 from api.client.progress import escape_for_terminal
 from api.core.access.external import is_external_iam_name
-from api.protocols.rest.schema import QuotaList, RateLimits
+from trilith._client.http import decode
+from trilith._protocol.schema import QuotaList, RateLimits
 
 
 @click.group(cls=CommandGroup)

@@ -1,6 +1,6 @@
 """Authenticates requests to the REST API, with `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
 
-The `trilith` command sends a signature instead (`api.runtime.http.signatures`). Its request is reduced to the parts
+The `trilith` command sends a signature instead (`trilith._protocol.signatures`). Its request is reduced to the parts
 that the signature covers. A process accepts each signature once, so a recorded request cannot be replayed to that
 process. Other processes are not informed of the signature, because that would cost a commit for each request.
 
@@ -23,7 +23,8 @@ from api.core.access.keyring import CachedKey, Keyring
 from api.core.access.principal import ANONYMOUS, Principal
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.messages import NO_BODY, Request, RequestBody, RequestLogFields
-from api.runtime.http.signatures import (
+from cluster.errors import Refused
+from trilith._protocol.signatures import (
     CHALLENGE,
     SCHEME,
     SECRET_SUFFIX,
@@ -33,7 +34,6 @@ from api.runtime.http.signatures import (
     StreamDecryptor,
     parse_authorization,
 )
-from cluster.errors import Refused
 
 SESSION_HEADER = "x-amz-security-token"
 

@@ -1,7 +1,7 @@
 """Simple permissions on buckets, such as `read` and `write`, and the identity policy that grants them. Does no I/O.
 
 A permission applies to a bucket or to a folder: `photos`, `photos/2026/`. It applies to a partial name, such as
-`photos/20`, only if the owner asks for that (`cluster.folder_names`). The permissions:
+`photos/20`, only if the owner asks for that (`trilith._protocol.folder_names`). The permissions:
 
 | permission | allows |
 |---|---|
@@ -23,7 +23,7 @@ import msgspec
 
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, READ_SNAPSHOTS
 from cluster.errors import UNDECODABLE, Refused
-from cluster.folder_names import KeySelection
+from trilith._protocol.folder_names import KeySelection
 
 type BucketPermission = Literal["read", "write", "delete", "list", "past", "snapshot", "import", "all"]
 

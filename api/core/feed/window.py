@@ -17,8 +17,8 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 
-from cluster.backoff import Backoff
 from metaraft.protocol.feed import Change
+from trilith._backoff import Backoff
 
 CHANGES_MAX = 10_000
 """The number of undelivered changes at which the follower of a change feed stops reading more. They use about 6 MB with

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.names import Name, parse_name
+from api.client.names import parse_name
 from api.client.progress import escape_for_terminal
 from api.client.terminal import exit_on_error, print_json, print_line, print_message, progress_meter
 from api.core.data.nodes import Nodes
@@ -34,6 +34,7 @@ from cluster.tasks import open_unwrapping_nursery
 from cluster.text import human_bytes
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import MetaClient
+from trilith._client.names import Name
 lazy from api.host.admin.lost_advice import describe_backups_with_lost_chunks
 
 

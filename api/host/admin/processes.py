@@ -4,7 +4,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from api.client.endpoint import find_connection_settings
-from api.client.http import Client, decode
 from api.host.background import wait_until
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
@@ -25,6 +24,7 @@ from cluster.process import read_pid
 from cluster.text import plural
 from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.zones import Zones
+from trilith._client.http import HttpClient, decode
 
 _START_TIMEOUT_S = 120.0  # the same startup timeout as for `trilith up`
 _STATUS_TIMEOUT_S = 5.0  # timeout of the status request
@@ -148,7 +148,7 @@ def _require_no_outage_without_node(config: Config, name: str) -> None:
 
 
 def _fetch_status(config: Config) -> StatusFacts:
-    with Client(
+    with HttpClient(
         find_connection_settings(config.base, None, operator=True), timeout_s=_STATUS_TIMEOUT_S, attempts=1
     ) as client:
         return decode(client.call("GET", "/status"), StatusFacts)

@@ -26,7 +26,6 @@ from pathlib import Path
 import msgspec
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
@@ -81,6 +80,7 @@ from metaraft.protocol.addresses import config_with_membership
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.raft.membership import SLOTS_MAX
+from trilith._client.http import HttpClient, decode
 
 STEWARD_TIMEOUT_S = 120.0
 """How long one call of `reshape_server` waits for the steward. The supervisor does not replace any node during that
@@ -283,7 +283,7 @@ def _read_change_progress(config: Config) -> list[str]:
     The list is empty if the status is unavailable.
     """
     try:
-        with Client(
+        with HttpClient(
             local_root_connection_settings(config, read_endpoints(Path(config.base)).operator), attempts=1
         ) as client:
             facts = decode(client.call("GET", "/status"), StatusFacts)

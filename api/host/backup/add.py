@@ -21,7 +21,6 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
 from api.host.backup.catalog import ChunkCatalog
@@ -67,6 +66,7 @@ from metaraft.protocol.commands.backups import (
 )
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListedChunk
+from trilith._client.http import http_status_of
 
 _CONFIRM_INTERVAL_S = 30.0
 """The interval at which a backup run checks that the cluster has not cancelled it."""

@@ -19,7 +19,6 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.host.backup import blobs
 from api.host.backup.stores import FILE_BYTES_MAX, BackupStore, FolderStore
@@ -31,6 +30,7 @@ from cluster.sealing import ClusterKeys, PreviousKey, key_id
 from cluster.sorted_records import split_records
 from metaraft.backup.backup_file import Manifest, sort_backups
 from metaraft.raft.history import Landmark
+from trilith._client.http import http_status_of
 
 RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")
 

@@ -23,12 +23,12 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from api.client.http import http_status_of
 from api.host.backup.stores import SPARSE_CONTENT, BackupStore, ListedFile
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.process import process_start_time
 from cluster.tasks import repeat_in_thread
 from cluster.text import plural
+from trilith._client.http import http_status_of
 
 EXPIRY_S = 1200.0
 ACQUIRE_TIMEOUT_S = 60.0

@@ -11,7 +11,6 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.names import Name
 from api.core.data.frames import FrameReader
 from api.core.encryption.cipher import ObjectKey, PartKey, part_numbers_and_sizes
 from api.core.encryption.decryption import inline_body_plaintext
@@ -57,6 +56,7 @@ from metaraft.query.dispatch import run_query
 from metaraft.rows.lookups import find_part, rows_with_prefix
 from metaraft.rows.named_keys import find_named_key
 from metaraft.rows.schema import Reader, bucket_name_key
+from trilith._client.names import Name
 
 _ROWS_MAX = 10_000
 _decode = msgspec.msgpack.Decoder(QueryResult).decode

@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from api.client.endpoint import require_endpoint, settings_with_environment_keys
 from api.client.progress import ProgressMeter
 from api.client.s3 import s3_path
 from api.core.events import senders
@@ -33,6 +32,7 @@ from cluster.outside_proxy import apply_outbound_config
 from cluster.sealing import ClusterKeys, Sealer
 from metaraft.protocol.targets import Target
 from metaraft.snapshot.snapshot_file import choose_temporary_folder
+from trilith._client.settings import require_endpoint, settings_with_environment_keys
 
 TARGET_PREFIX = "target:"
 

@@ -14,7 +14,6 @@ import msgspec
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.installed import run_like_a_command
 from cluster.limits import LIST_LIMIT_MAX
-lazy from api.client.names import Name
 lazy from api.host.backup.destination import Destination, RunManifest
 lazy from api.host.backup.locks import Lock
 lazy from api.host.backup.objects import open_backup_run
@@ -43,6 +42,7 @@ lazy from api.runtime.http.timestamps import iso_time_in_seconds
 lazy from api.steward.backups import host_name
 lazy from cluster.config import FILE_NAME, Config, load
 lazy from cluster.log import log_only_errors
+lazy from trilith._client.names import Name
 
 type Request = BackupDestination | BackupLs | BackupGet
 

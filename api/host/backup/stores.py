@@ -11,7 +11,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import lock_from_headers, md5_header, strengthen_object_lock, unexpired_object_lock
 from api.protocols.s3.formats.locks import parse_configuration
@@ -22,6 +21,7 @@ from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
 from cluster.volumes import is_on_local_file_system
 from metaraft.protocol.locks import Lock, Retention
+from trilith._client.http import http_status_of
 
 FILE_BYTES_MAX = 32 * MIB
 """The maximum size of any file in a backup destination."""

@@ -23,7 +23,6 @@ from typing import NamedTuple
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.client.names import Name
 from api.core.access.identities import bucket_rules
 from api.core.access.policies.anonymous_reads import AnonymousReads
 from api.core.access.policies.public_access import is_public
@@ -55,6 +54,7 @@ from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVers
 from metaraft.protocol.results import ObjectDone
 from metaraft.rows.lookups import rows_with_prefix
 from metaraft.rows.schema import bucket_setting_key
+from trilith._client.names import Name
 
 
 class KeyRestorePlan(NamedTuple):

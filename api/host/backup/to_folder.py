@@ -13,13 +13,14 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import dataclass
 from pathlib import Path
 
-from api.client.names import Name, is_valid_file_name, relative_key
+from api.client.names import relative_key
 from api.host.backup.objects import BackupRunReader, KeyRestoreOutcome
 from api.operator.admin.schema import Extracted
 from cluster.disk import sync_file
 from cluster.errors import Refused
 from cluster.local.sudo import as_invoking_user, needs_root_to_write
 from metaraft.protocol.queries.objects import ListedVersion, ListObjects
+from trilith._client.names import Name, is_valid_file_name
 
 _BAD_NAME_ERRNOS = (errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EINVAL, errno.EILSEQ)
 

@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import Any
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host.folders.folder_set import FolderSet
 from cluster.config import Config
@@ -15,6 +14,7 @@ from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_drives import DiskSpace, describe_server
 from cluster.planner.text import describe_layout
+from trilith._client.http import HttpClient, decode
 
 _DISCOVERY_POLLS = 10  # one per second; an API process needs two or three seconds to discover a new disk
 
@@ -50,7 +50,7 @@ def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints, expec
 
 def _read_status(config: Config, endpoints: Endpoints, disks: set[str]) -> dict[str, Any]:
     """Return the status, once the `disks` are up in it."""
-    with Client(local_root_connection_settings(config, endpoints.operator), attempts=1) as client:
+    with HttpClient(local_root_connection_settings(config, endpoints.operator), attempts=1) as client:
         polls = 0
         while True:
             facts = decode(client.call("GET", "/status"), dict[str, Any])

@@ -24,14 +24,12 @@ import trio
 from msgspec.structs import replace
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host.folders.change_times import ChangeTimes
 from api.host.folders.folder import HostFolder
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.layout_report import print_layout
 from api.runtime.workers.tasks import ReplaceNode, Reshape, Task, run_task_in_subprocess
-from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.change_waits import ChangeWait, record_change_wait
@@ -49,6 +47,8 @@ from cluster.work_folder import (
     FolderFinding,
     is_work_folder,
 )
+from trilith._backoff import Backoff
+from trilith._client.http import HttpClient, decode
 
 SCAN_INTERVAL_S = 10.0
 """The interval between two scans of the folders while all is well."""
@@ -402,7 +402,7 @@ class FolderMonitor:
 
     async def _read_status(self) -> dict[str, Any]:
         def request() -> dict[str, Any]:
-            with Client(
+            with HttpClient(
                 local_root_connection_settings(self._config, self._supervisor.endpoints.operator), attempts=1
             ) as client:
                 return decode(client.call("GET", "/status"), dict[str, Any])

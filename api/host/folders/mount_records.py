@@ -22,13 +22,13 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.resume_state import state_folder
 from cluster.config import FILE_NAME
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.volumes import is_on_tmpfs, path_in_file_system, volume_of_folder
 from cluster.work_folder import RUN_NAME, is_private_folder
+from trilith._client.resume_state import state_folder
 
 SHARED_FOLDER = Path("/var/tmp")  # noqa: S108 - each user gets a private subfolder
 

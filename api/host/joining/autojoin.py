@@ -38,7 +38,6 @@ from api.operator.admin.hosts.locations import hosts_of_disks, read_members
 from api.runtime.server.sockets import bind
 from api.steward.host_sync.registration import read_registry, require_ca_key
 from cluster import log
-from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.identity import any_node_uses_tcp
@@ -55,6 +54,7 @@ from cluster.process import write_pid
 from cluster.tasks import open_unwrapping_nursery
 from cluster.work_folder import RUN_NAME, work_folder_if_running
 from metaraft.protocol.client import MetaClient
+from trilith._backoff import Backoff
 
 _POLL_S = 0.1
 

@@ -21,13 +21,13 @@ from api.host.joining.join import complete_join, fetch_and_write_host_files, has
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, reason_to_delay_cluster_creation
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
-from cluster.backoff import Backoff
 from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.create import DRAFT_NAME
 from cluster.local.restored import JOINING_FILE, SET_ASIDE_PREFIX
 from cluster.tasks import leaf_exceptions
 from cluster.twin_files import find_disks_in_subfolders, has_format_file
+from trilith._backoff import Backoff
 
 _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
 

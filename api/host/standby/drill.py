@@ -20,9 +20,6 @@ import trio
 from msgspec.structs import replace
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client
-from api.client.listings import list_buckets, list_objects
-from api.client.names import Name
 from api.client.s3 import S3Client, s3_path
 from api.core.data.space import disks_in_use
 from api.host.background import wait_until
@@ -59,6 +56,9 @@ from metaraft.protocol.model import CODED_BYTES_MIN
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot, require_free_space
 from metaraft.storage.inspect import verify_all_rows
+from trilith._client.http import HttpClient
+from trilith._client.listings import list_buckets, list_objects
+from trilith._client.names import Name
 
 READS_PER_BUCKET = 20
 READ_BYTES = MIB
@@ -183,7 +183,7 @@ def _running(config: Config) -> Iterator[S3Client]:
         access = local_root_connection_settings(config, f"http://{config.api[0].object_listen}")
 
         def is_ready() -> bool:
-            with suppress(TrilithError), Client(access, attempts=1) as client:
+            with suppress(TrilithError), HttpClient(access, attempts=1) as client:
                 client.call("GET", "/minio/health/ready").body()
                 return True
             return False

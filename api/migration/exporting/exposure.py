@@ -8,7 +8,6 @@ that cover an entire bucket. Anonymous requests to both stores then verify the r
 import json
 from collections.abc import Callable
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.core.access.policies.document import parse
 from api.core.access.policies.minio import Json, as_list
@@ -17,6 +16,7 @@ from api.core.access.policies.statements import Statement
 from api.migration.exporting.policies import ARN, TranslatedPolicy, list_principals, parse_bucket_policy
 from api.migration.importing.listing import Version
 from cluster.errors import Refused
+from trilith._client.http import http_status_of
 
 _READ = "s3:GetObject"
 _OBJECT_ACTIONS = frozenset({_READ, "s3:GetObjectVersion"})

@@ -12,7 +12,6 @@ from unicodedata import normalize
 
 import trio
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.core.events.senders import Destination
 from api.migration.exporting.stores import TargetKind
@@ -25,6 +24,7 @@ from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
+from trilith._client.http import http_status_of
 
 _NAME_LOCKS = 256
 """The number of locks among which the names are divided. It is well above the number of workers."""

@@ -22,8 +22,6 @@ import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.migration.exporting.bucket import BucketExport
 from api.migration.exporting.identities import ClusterIdentities, plan_identities
@@ -42,6 +40,8 @@ from api.migration.importing.settings import get_versioning
 from api.migration.importing.source import BucketEndpoint
 from api.migration.importing.workers import Workers
 from cluster.errors import Refused, TrilithError
+from trilith._client.http import http_status_of
+from trilith._client.settings import ConnectionSettings
 
 _USERS_NEED_HOST_MESSAGE = (
     "users, groups, policies and keys were not exported, and the target keeps its own. To export them, "

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.core.access.policies.minio_imports import import_bucket_policy
 from api.migration.exporting.exposure import list_statements, may_grant_anonymous_access
@@ -39,6 +38,7 @@ from api.protocols.s3.protocol import xml
 from api.steward.replication.feature_trials import is_unsupported_feature_error
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.locks import BucketLock
+from trilith._client.http import http_status_of
 
 _REMOVABLE = (
     *(OWNERSHIP, PUBLIC_ACCESS_BLOCK, "tagging", "cors", "lifecycle"),

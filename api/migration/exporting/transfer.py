@@ -6,7 +6,6 @@ from email.message import Message
 from typing import override
 from urllib.parse import unquote
 
-from api.client.http import Response, http_status_of
 from api.client.s3_writes import complete_upload, part_element
 from api.core.encryption.headers import SSE
 from api.migration.exporting.difference import Placement
@@ -25,6 +24,7 @@ from api.protocols.s3.protocol.checksums import HEADERS
 from api.runtime.http.storage_classes import STORAGE_CLASS
 from api.steward.replication.comparison import normalize_header_value
 from cluster.errors import Corrupt, Refused
+from trilith._client.http import Response, http_status_of
 
 _TAG_COUNT = "x-amz-tagging-count"
 

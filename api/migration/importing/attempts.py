@@ -3,14 +3,14 @@
 import time
 from collections.abc import Callable
 
-from api.client.http import http_status_of
 from api.client.progress import escape_for_terminal
 from api.client.s3 import S3Client, s3_path
 from api.client.terminal import print_message
 from api.migration.importing.source import is_from_source
 from api.migration.importing.transfer import WorkerClients
-from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
+from trilith._backoff import Backoff
+from trilith._client.http import http_status_of
 
 ATTEMPTS = 6
 """The maximum number of attempts per key. Each attempt includes the client's own retries, so an import survives an

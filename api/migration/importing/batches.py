@@ -6,13 +6,13 @@ from contextlib import suppress
 
 import msgspec
 
-from api.client.http import decode
 from api.client.s3 import S3Client, s3_path
 from api.migration.importing.direct import DirectClient
 from api.migration.importing.listing import Version, Versions
 from api.protocols.s3.formats.batches import BYTES_MAX, PUTS_MAX, BatchedPut, BatchedPutResult
 from api.protocols.s3.formats.originals import BATCH, QUIET
 from cluster.errors import TrilithError
+from trilith._client.http import decode
 
 
 class SmallObjectBatcher:

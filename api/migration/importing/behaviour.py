@@ -7,7 +7,6 @@ A proxy may replace the Server header, so the store is probed with the requests 
 import contextlib
 from collections.abc import Iterator
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.core.operations.settings.cors import CorsRule
 from api.migration.importing.direct import DirectClient
@@ -15,6 +14,7 @@ from api.protocols.s3.formats.regions import REGION_HEADER, US_EAST_1
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from api.protocols.s3.settings.cors import DEFAULT_EXPOSED_HEADERS, METHODS, write_configuration
 from cluster.errors import Refused, TrilithError
+from trilith._client.http import http_status_of
 
 OPEN_CORS = write_configuration((CorsRule(METHODS, ("*",), ("*",), DEFAULT_EXPOSED_HEADERS, id="as-at-the-source"),))
 """The CORS configuration for a bucket whose source allows every origin without any rule."""

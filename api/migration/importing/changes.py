@@ -21,11 +21,11 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from api.client.http import Response, decode
 from api.client.s3 import S3Client
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB
+from trilith._client.http import Response, decode
 
 type ChangedKeys = dict[str, dict[str, str] | None]
 """The changed keys, by bucket. None means that the entire bucket must be compared.

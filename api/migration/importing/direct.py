@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from http.client import HTTPMessage
 from typing import Any
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Response
 from api.client.s3 import S3Client
 from api.migration.importing.listing import DirectLister, SmallLocalContent, Version
 from cluster.errors import Refused
+from trilith._client.http import Response
+from trilith._client.settings import ConnectionSettings
 
 VERIFIED_HEADER = "x-trilith-verified"
 """The response header with which a `DirectClient` states that it verifies the content itself, for example by a cipher's

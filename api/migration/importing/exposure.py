@@ -7,7 +7,6 @@ differently, or block public access for the entire account. So a request without
 from collections.abc import Iterable
 from itertools import islice
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.core.access.policies.anonymous_reads import AnonymousReads, Publicity
 from api.core.access.policies.decision import Bucket
@@ -16,6 +15,7 @@ from api.migration.importing.direct import DirectClient
 from api.migration.importing.listing import Versions, head_version
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import PublicAccessBlock
+from trilith._client.http import http_status_of
 
 RESTRICTS_POLICY = "RestrictPublicBuckets"
 """The flag of a public access block that disables a public policy."""

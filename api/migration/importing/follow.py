@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
-from api.client.http import http_status_of
 from api.client.progress import escape_for_terminal
 from api.migration.importing.buckets import Import
 from api.migration.importing.changes import ChangedKeys, MinioChangeTracker
@@ -14,6 +13,7 @@ from api.migration.importing.listing import list_buckets
 from api.migration.importing.report import Remark
 from api.migration.importing.source import SourceStore
 from cluster.errors import TrilithError, Unavailable
+from trilith._client.http import http_status_of
 
 _PASS_PAUSE_S = 1.0
 """The pause between two import passes."""

@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from api.client.http import Response
 from api.client.s3 import S3Client
 from cluster.errors import Corrupt
 from cluster.limits import KIB
+from trilith._client.http import Response
 
 KEYS_PER_CALL_MAX = 5000
 """The maximum number of listed keys that one `inspect-data` call covers. MinIO keeps the names of all matching files in

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.migration.importing import listing
 from api.migration.importing.alignment import source_record_id
@@ -36,6 +35,7 @@ from api.migration.importing.settings import Versioning, get_versioning
 from api.migration.importing.workers import Workers
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Corrupt, Refused, TrilithError
+from trilith._client.http import http_status_of
 
 UNLISTED_VERSION_ID = ""
 """The placeholder version id of an object in a versioned bucket that appears in ListObjectsV2, but not in

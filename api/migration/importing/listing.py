@@ -13,11 +13,11 @@ from xml.etree import ElementTree
 
 import msgspec
 
-from api.client.http import ATTEMPTS, http_status_of
 from api.client.s3 import S3Client, s3_path, server_reason_of
-from api.runtime.http.content_check import CHECK_CONTENT
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from trilith._client.http import ATTEMPTS, http_status_of
+from trilith._protocol.content_check import CHECK_CONTENT
 
 NULL = "null"
 """The version id of objects that were stored without versioning."""

@@ -5,7 +5,6 @@ import contextlib
 import time
 from collections.abc import Iterator, Mapping
 
-from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
 from api.client.s3_writes import lock_from_headers, tagging_header, unexpired_object_lock
 from api.migration.importing.listing import NULL, Version, encode_tags
@@ -18,6 +17,7 @@ from api.runtime.http.storage_classes import STORAGE_CLASS
 from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.locks import Lock
+from trilith._client.http import Response, http_status_of
 
 ENCRYPTION = "x-amz-server-side-encryption"
 

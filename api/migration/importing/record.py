@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from api.client.resume_state import state_folder
 from api.migration.importing.confirmations import CONFIRMATION_PREFIX, confirmation_id
 from api.migration.importing.scratch import LockedDatabase
 from cluster.disk import lock_file
 from cluster.errors import Refused
+from trilith._client.resume_state import state_folder
 
 SCAN_ROWS = 1000
 """The number of rows that `ImportRecord.scan` reads at a time. It matches the number of keys in a page of a listing."""

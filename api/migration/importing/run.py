@@ -11,9 +11,6 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import decode
-from api.client.paths import bucket_path
 from api.client.ports import fetch_ports_document
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_original_headers_unsupported
@@ -36,10 +33,13 @@ from api.migration.importing.source_settings import read_settings
 from api.migration.importing.tally import PerKeyCountStore
 from api.migration.importing.workers import Workers
 from api.operator.schema import RoomFacts
-from api.protocols.rest.schema import BucketEntry, QuotaList
 from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes
 from metaraft.protocol.model import CODED_BYTES_MIN
+from trilith._client.http import decode
+from trilith._client.paths import bucket_path
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import BucketEntry, QuotaList
 
 JOBS_DEFAULT = 8
 JOBS_MAX = 64

@@ -18,8 +18,6 @@ from functools import cache
 from typing import Literal
 from urllib.parse import quote
 
-from api.client.http import decode, http_status_of
-from api.client.paths import bucket_path
 from api.client.s3 import S3Client, guess_root_element, s3_path, server_reason_of
 from api.core.access.policies.document import parse as parse_policy
 from api.core.access.policies.minio import strip_dialect_element
@@ -49,7 +47,6 @@ from api.migration.importing.source_settings import (
     read_acl,
     read_settings,
 )
-from api.protocols.rest.schema import QuotaList
 from api.protocols.s3.formats.headers import NEW_BUCKET_DEFAULTS_HEADER
 from api.protocols.s3.formats.locks import write_configuration
 from api.protocols.s3.protocol import xml
@@ -58,6 +55,9 @@ from cluster.errors import Corrupt, Refused
 from cluster.text import human_bytes
 from metaraft.protocol.iam.model import ALL_USERS
 from metaraft.protocol.locks import BucketLock
+from trilith._client.http import decode, http_status_of
+from trilith._client.paths import bucket_path
+from trilith._protocol.schema import QuotaList
 
 type Versioning = Literal["", "Enabled", "Suspended"]
 """The versioning state of a bucket, as S3 reports it. It is empty until versioning is first enabled."""

@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client, guess_root_element, s3_path
 from api.core.access.policies.minio_imports import import_bucket_policy
 from api.migration.importing import lifecycle, notifications
@@ -21,6 +20,7 @@ from api.migration.importing.listing import is_minio
 from api.protocols.s3.formats.headers import HAS_HISTORY_HEADER
 from api.protocols.s3.protocol import xml
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from trilith._client.http import http_status_of
 
 
 class Setting(NamedTuple):

@@ -23,8 +23,6 @@ from dataclasses import KW_ONLY, dataclass, field
 from email.message import Message
 from functools import partial
 
-from api.client.http import Response
-from api.client.parts import PART_BYTES_MIN, etag_of_parts
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import (
     LARGE_PART_BYTES,
@@ -55,6 +53,8 @@ from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 from metaraft.protocol.locks import Lock, Retention
 from metaraft.protocol.originals import OriginalAttributes
+from trilith._client.http import Response
+from trilith._client.parts import PART_BYTES_MIN, etag_of_parts
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
 _MULTIPART_ETAG = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")

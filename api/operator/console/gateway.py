@@ -30,12 +30,12 @@ from api.operator.console.zips.downloads import ZipDownloads
 from api.protocols.iam.dialect import BODY_BYTES_MAX
 from api.protocols.iam.protocol.responses import VERSIONS
 from api.protocols.rest.bodies import json_response, read_small_body
-from api.protocols.rest.schema import ErrorBody
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Handler, Request, Response, parse_query
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.text import decode_json
+from trilith._protocol.schema import ErrorBody
 
 _S3_BODY_BYTES_MAX = 4 * MIB
 """The size limit of a JSON body for the S3 API. It fits a request that deletes 1,000 keys of 1,024 bytes, some with

@@ -9,8 +9,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
 from api.operator.console.relay import RELAY_PATH, SIGNED_HOST
 from api.operator.console.signing import SessionKey
 from api.protocols.rest.bodies import json_response, read_json
@@ -19,6 +17,8 @@ from api.runtime.http.messages import Request, Response
 from api.runtime.http.ports import PortName
 from cluster.errors import Refused
 from cluster.limits import KIB
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
 lazy from api.client.presigned import presigned_link
 
 _HOST = re.compile(r"(?P<name>[A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?")

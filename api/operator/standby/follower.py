@@ -39,7 +39,6 @@ from api.operator.standby.replica import (
 from api.operator.standby.space import SpaceReclaimer
 from api.operator.standby.upkeep import REPAIR_INTERVAL_S, ContentUpkeep
 from api.steward.host_sync.envelope import Recipient
-from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable, suppress_refused
@@ -72,6 +71,7 @@ from metaraft.storage.inspect import (
     read_fingerprints_including_last_applied,
 )
 from metaraft.storage.scrub import scrub_forever
+from trilith._backoff import Backoff
 
 POLL_S = 1.0
 RETRY = Backoff(0.5, 5.0)

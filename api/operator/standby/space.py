@@ -23,12 +23,12 @@ from api.operator.standby.content import StandbyContent
 from api.operator.standby.link import PrimaryLink
 from api.operator.standby.protocol import LOOKED_UP_IDS_MAX, FindReferenced
 from api.operator.standby.replica import Progress, ReplicaFiles
-from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.protocol.queries.chunks import ListedChunk
+from trilith._backoff import Backoff
 
 PAUSE_S_MIN = 10.0
 """The minimum time between two passes over all files. A long pass is followed by a pause of four times its length."""

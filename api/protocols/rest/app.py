@@ -36,11 +36,11 @@ from api.protocols.rest import (
 from api.protocols.rest.authorization import authorize_request, hide_missing_object
 from api.protocols.rest.errors import error_response, no_route_error
 from api.protocols.rest.request import RestRequest, RestServices, request
-from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.quart_adapter import AdaptedQuart, AdaptedResponse, to_quart_response
 from api.runtime.openapi.blueprint import openapi_blueprint, requested_operation
 from cluster.errors import Refused, TrilithError
+from trilith._protocol.schema import ErrorBody
 
 _SUBJECTS_BY_TAG = {
     "objects": (objects, listings, search, locks, chunks, transactions),

@@ -37,7 +37,6 @@ from api.protocols.rest.headers import (
     requested_version,
 )
 from api.protocols.rest.request import RestRequest
-from api.protocols.rest.transactions_schema import PATH as TRANSACTIONS_PATH
 from api.protocols.rest.unsupported_headers import refuse_unsupported_headers
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.storage_classes import STORAGE_CLASS
@@ -46,6 +45,7 @@ from api.runtime.openapi.parameters import DIGEST_HEADERS
 from cluster.errors import Refused, TrilithError, suppress_refused
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import VersionSelector
+from trilith._protocol.transactions_schema import PATH as TRANSACTIONS_PATH
 
 _SIGNATURE_ERROR_CODES = (
     "ExpiredToken",

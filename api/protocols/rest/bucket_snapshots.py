@@ -4,7 +4,6 @@ time."""
 from quart import Blueprint
 
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, READ_SNAPSHOTS
-from api.protocols.rest import bucket_snapshots_schema as schema
 from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_page_limit
@@ -19,6 +18,7 @@ from metaraft.protocol.bucket_snapshots import Point, Schedule, Snapshot, bucket
 from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, SetSchedules
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
+from trilith._protocol import bucket_snapshots_schema as schema
 
 MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
 """The action for all operations that can destroy a version that a snapshot or the history preserves."""

@@ -7,7 +7,7 @@ from quart import Blueprint
 
 from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING
 from api.core.operations.permissions.sharing import end_permissions_of_bucket
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
 from api.protocols.rest.listings import parse_start_marker
@@ -20,6 +20,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.model import Scheme
+from trilith._protocol import schema
 lazy from api.core.operations.dependents import check_no_inventory_uses_bucket
 
 blueprint = Blueprint("buckets", __name__)

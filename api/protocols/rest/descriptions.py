@@ -1,4 +1,4 @@
-"""Converts buckets, objects, uploads and parts to the JSON types of `api.protocols.rest.schema`."""
+"""Converts buckets, objects, uploads and parts to the JSON types of `trilith._protocol.schema`."""
 
 import base64
 from collections.abc import Mapping
@@ -9,28 +9,6 @@ from api.core.data.segments import parts_count
 from api.core.operations.replication.states import replication_status
 from api.core.operations.rewrites import PredictedRewriteEffect
 from api.core.operations.values import PartStored, WriteResult, format_upload_id, reported_version_id
-from api.protocols.rest.schema import (
-    BucketCaching,
-    BucketCompression,
-    BucketCopies,
-    BucketEntry,
-    BucketMetadata,
-    DefaultRetention,
-    ObjectEncryption,
-    ObjectEntry,
-    ObjectLock,
-    ObjectMetadata,
-    ObjectRetention,
-    ObjectStored,
-    PartEntry,
-    QuotaEntry,
-    RateLimits,
-    RewritePlan,
-    Rewriting,
-    UploadEntry,
-    UploadMetadata,
-    VersionEntry,
-)
 from api.runtime.http.timestamps import iso_time
 from api.runtime.http.version_ids import version_id_of
 from metaraft.protocol.classes import STANDARD, storage_class_name
@@ -52,6 +30,28 @@ from metaraft.protocol.queries.buckets import BucketFound
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
 from metaraft.protocol.queries.uploads import PartsListed
 from metaraft.protocol.quotas import Quota
+from trilith._protocol.schema import (
+    BucketCaching,
+    BucketCompression,
+    BucketCopies,
+    BucketEntry,
+    BucketMetadata,
+    DefaultRetention,
+    ObjectEncryption,
+    ObjectEntry,
+    ObjectLock,
+    ObjectMetadata,
+    ObjectRetention,
+    ObjectStored,
+    PartEntry,
+    QuotaEntry,
+    RateLimits,
+    RewritePlan,
+    Rewriting,
+    UploadEntry,
+    UploadMetadata,
+    VersionEntry,
+)
 
 
 def checksum_hex(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:

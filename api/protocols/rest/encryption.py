@@ -5,11 +5,11 @@ from quart import Blueprint
 
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import operations, request
-from api.protocols.rest.schema import DefaultEncryption
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from metaraft.protocol.encryption import BucketEncryption
+from trilith._protocol.schema import DefaultEncryption
 
 blueprint = Blueprint("encryption", __name__)
 

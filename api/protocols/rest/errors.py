@@ -5,10 +5,10 @@ from collections.abc import Iterable
 import msgspec
 
 from api.core.access.bearer import CHALLENGES
-from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.messages import Request, Response
-from api.runtime.http.signatures import SERVER_TIME
 from cluster.errors import Kind, Refused, TrilithError
+from trilith._protocol.schema import ErrorBody
+from trilith._protocol.signatures import SERVER_TIME
 
 STATUS: dict[str, int] = {
     "AccessDenied": 403,

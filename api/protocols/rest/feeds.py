@@ -20,7 +20,6 @@ from api.core.operations.feeds import ORIGIN_ACTION
 from api.core.operations.permissions.access_modes import build_access_report
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import operations, request, services
-from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.openapi.operations import described
@@ -30,6 +29,7 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.feed import Change
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges
+from trilith._protocol.schema import BucketFeed, ChangeEntry, ChangePage
 
 WAIT_S, WAIT_S_MAX = 20, 50
 """The default and the maximum time that a request waits for a change. Proxies time out after a minute."""

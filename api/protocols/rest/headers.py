@@ -5,11 +5,11 @@ from urllib.parse import unquote_to_bytes
 
 from api.core.operations.names import decode_key
 from api.core.operations.values import ObjectDescription, ObjectToCopy
-from api.runtime.http.content_types import guess_content_type
 from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.model import VersionSelector
+from trilith._protocol.content_types import guess_content_type
 
 STORED_HEADERS = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
 """Standard headers that are stored with an object and returned (S3: 'System-defined object metadata')."""

@@ -5,17 +5,18 @@ from dataclasses import dataclass
 
 from quart import Blueprint
 
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import parse_page_limit
 from api.protocols.rest.request import IN_DEFAULT_BUCKET, operations, request, services
-from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import VersionSelector
+from trilith._protocol import schema
+from trilith._protocol.content_check import CHECK_CONTENT, requests_content_check
 
 _PAGE_PARAMETERS = ("limit", "prefix", "delimiter", "cursor")
 

@@ -7,7 +7,7 @@ from quart import Blueprint
 
 from api.core.access.locks import lock_condition_keys, may_bypass_governance
 from api.core.access.principal import Context
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response, version_headers
 from api.protocols.rest.headers import parse_boolean_parameter, requested_version
 from api.protocols.rest.request import operations, request, services
@@ -17,6 +17,7 @@ from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Retention, RetentionMode
+from trilith._protocol import schema
 
 blueprint = Blueprint("locks", __name__)
 

@@ -14,7 +14,7 @@ from api.core.encryption.headers import (
 )
 from api.core.operations.object_reads import check_not_archived
 from api.core.operations.values import MetadataChanges, NewObject, UnlockedVersion, reported_version_id
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response, object_written_response, require_no_body, version_headers
 from api.protocols.rest.digests import expected_digests
 from api.protocols.rest.headers import (
@@ -39,7 +39,6 @@ from api.runtime.http.conditions import (
     parse_conditions,
     precondition_failed,
 )
-from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.http.ranges import Span, content_range, parse_range, requested_start_and_length
 from api.runtime.http.storage_classes import requested_storage_class, storage_class_headers
@@ -48,6 +47,8 @@ from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJE
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.objects import ObjectFound
+from trilith._protocol import schema
+from trilith._protocol.content_check import CHECK_CONTENT, requests_content_check
 
 blueprint = Blueprint("objects", __name__)
 

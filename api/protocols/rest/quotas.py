@@ -3,13 +3,14 @@
 from msgspec import UNSET, UnsetType
 from quart import Blueprint
 
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import operations, request
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.quotas import UNLIMITED, QuotaKind
+from trilith._protocol import schema
 
 blueprint = Blueprint("quotas", __name__)
 

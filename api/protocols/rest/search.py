@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import msgspec
 from quart import Blueprint
 
-from api.protocols.rest import descriptions, schema
+from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
 from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
@@ -18,6 +18,7 @@ from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.queries.objects import FindObjects
 from metaraft.protocol.search import Filter, NameMatcher
+from trilith._protocol import schema
 lazy from api.core.operations.deleted_objects import list_deleted
 lazy from api.core.operations.search import search
 

@@ -35,21 +35,6 @@ from api.protocols.rest.bodies import json_response
 from api.protocols.rest.errors import error_code
 from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, parse_object_metadata
 from api.protocols.rest.request import request, services
-from api.protocols.rest.transactions_schema import (
-    PATH,
-    AnyOperation,
-    CheckOperation,
-    CopyOperation,
-    CopySource,
-    DeleteOperation,
-    OperationResult,
-    PutOperation,
-    RenameOperation,
-    RenameSource,
-    TagOperation,
-    Transaction,
-    TransactionDone,
-)
 from api.protocols.rest.unsupported_headers import refuse_headers
 from api.runtime.http.conditions import parse_entity_tags
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
@@ -65,6 +50,21 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.results import ObjectDone
+from trilith._protocol.transactions_schema import (
+    PATH,
+    AnyOperation,
+    CheckOperation,
+    CopyOperation,
+    CopySource,
+    DeleteOperation,
+    OperationResult,
+    PutOperation,
+    RenameOperation,
+    RenameSource,
+    TagOperation,
+    Transaction,
+    TransactionDone,
+)
 
 _PER_OPERATION_HEADERS = ("x-amz-server-side-encryption*", STORAGE_CLASS)
 """The headers that other routes accept, but that a client may wrongly expect to apply to all operations."""

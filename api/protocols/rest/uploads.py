@@ -29,7 +29,6 @@ from api.protocols.rest.headers import (
     parse_part_number,
 )
 from api.protocols.rest.request import operations, request, services
-from api.protocols.rest.schema import ObjectStored, PartEntry, UploadEntry, UploadMetadata
 from api.protocols.rest.unsupported_headers import refuse_headers, refuse_headers_that_contradict_copy
 from api.runtime.http.conditions import parse_conditions
 from api.runtime.http.messages import Response
@@ -39,6 +38,7 @@ from api.runtime.openapi.operations import described
 from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJECT_HEADERS
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
+from trilith._protocol.schema import ObjectStored, PartEntry, UploadEntry, UploadMetadata
 
 _COPY_RANGE = "x-copy-source-range"
 

@@ -24,16 +24,16 @@ import trio
 from api.runtime.http.messages import POLLED_OPERATIONS, Request, RequestLogFields
 from api.runtime.http.timestamps import iso_time
 from api.runtime.outbound.http import ExternalHttpClient
-from api.runtime.outbound.retry_after import retry_after_s
 from api.runtime.server.audit_files import AuditFiles
 from api.runtime.workers.states import WorkerState
-from cluster.backoff import Backoff
 from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
 from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
 from cluster.tasks import move_on_after_unfrozen_time
 from cluster.text import plural, printable_json
+from trilith._backoff import Backoff
+from trilith._protocol.retry_after import retry_after_s
 
 QUEUE_MAX = 10_000
 """The maximum number of lines that are queued for one destination, which is a few seconds' worth for the busiest

@@ -16,11 +16,11 @@ from functools import partial
 import trio
 
 from api.runtime.workers.states import FAILING_S, WorkerState, WorkerStates
-from cluster.backoff import Backoff
 from cluster.errors import TrilithError
 from cluster.idle import sleep_while_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
+from trilith._backoff import Backoff
 
 RECOVERED_AFTER_S = 20.0
 """How long a worker step that runs indefinitely must go without an error for the worker to count as recovered. The

@@ -17,7 +17,6 @@ from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import ReplicaManager
 from api.steward.repair.scan_totals import sum_scan_counts
 from api.steward.repair.scanner import Scanner, first_page_query
-from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.calls import MetaCalls
@@ -27,6 +26,7 @@ from metaraft.protocol.model import RepairProgress, RepairScan
 from metaraft.protocol.queries.chunks import GetSliceScans
 from metaraft.protocol.scans import ScanTally, SliceScan
 from metaraft.protocol.slices import SLICES, Share
+from trilith._backoff import Backoff
 
 SAVE_INTERVAL_S = 10.0
 """How often the repair progress is stored in the metadata."""

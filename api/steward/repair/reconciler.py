@@ -53,7 +53,6 @@ from api.steward.repair.scan_totals import add_plan_to_scan_counts
 from api.steward.repair.scan_triggers import ReplicaScanTriggers
 from api.steward.repair.shared_scans import SharedScans
 from api.steward.repair.writer_reports import confirm_replica_scan, restore_under_replicated
-from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
 from cluster.idle import is_idle
 from cluster.limits import Timings
@@ -66,6 +65,7 @@ from metaraft.protocol.model import Outages, RepairProgress, RepairScan, SpaceIn
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.scans import ScanTally
 from metaraft.protocol.slices import Share
+from trilith._backoff import Backoff
 
 POLL_S = 2.0
 """How often the steward checks if there is something to repair."""

@@ -6,7 +6,6 @@ from email.errors import HeaderParseError
 from email.header import decode_header, make_header
 from email.message import Message
 
-from api.client.http import http_status_of
 from api.client.s3 import s3_path
 from api.client.s3_writes import lock_from_headers, unexpired_object_lock
 from api.core.encryption.headers import ALGORITHMS, SSE
@@ -18,6 +17,7 @@ from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Version
+from trilith._client.http import http_status_of
 
 _TAG_COUNT = "x-amz-tagging-count"
 

@@ -5,7 +5,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import encode_header_for_forwarding
 from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, tagging_header, unexpired_object_lock
 from api.core.encryption.choice import EncryptionChoice
@@ -21,6 +20,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.replication import ReplicationRoute
+from trilith._client.parts import PART_BYTES_MIN
 
 ORIGIN_METADATA_HEADER = f"{METADATA}trilith-origin"
 """The user metadata header that records a replica's origin (its source version) in a store other than Trilith."""

@@ -6,7 +6,6 @@ from functools import partial
 
 import trio
 
-from api.client.http import http_status_of
 from api.client.s3 import s3_path, server_reason_of
 from api.core.events.notifications.schema import UNVERSIONED_TARGET_WARNING, Ability, StoreProbeResult
 from api.core.events.senders import Destination
@@ -19,6 +18,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.replication import ReplicationRoute
 from metaraft.protocol.targets import Target
+from trilith._client.http import http_status_of
 
 ALL_TRIALS_TIMEOUT_S = 60.0
 """The time limit for all feature tests of a replication target. It is shorter than the time for which

@@ -21,7 +21,6 @@ from urllib.parse import unquote
 
 import trio
 
-from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.client.s3_writes import md5_header
 from api.core.encryption.headers import ALGORITHMS, KEY_ID, SSE
@@ -32,6 +31,7 @@ from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
+from trilith._client.http import Response, http_status_of
 
 UNSUPPORTED_CACHE_S = 30.0
 """How long the result that a target lacks a feature is cached. It expires because the operator may fix the target."""

@@ -27,7 +27,6 @@ from api.steward.replication.source import SourceCluster
 from api.steward.replication.target import PARALLEL_KEYS_MAX, RemoteTarget
 from api.steward.replication.transfer import Transfer
 from api.steward.replication.verifier import Verifier
-from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
 from metaraft.protocol.commands.replication import (
@@ -47,6 +46,7 @@ from metaraft.protocol.replication import (
     ReplicationRoute,
     matching_replication_rule,
 )
+from trilith._backoff import Backoff
 
 PROBE_S_MAX = 10.0
 """The maximum backoff for probing an unusable target, and also the probe interval while a link has a backlog."""

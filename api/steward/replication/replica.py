@@ -13,7 +13,6 @@ from urllib.parse import unquote_plus
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.client.http import http_status_of
 from api.client.s3 import s3_path
 from api.protocols.s3.formats.originals import REVISION
 from api.protocols.s3.formats.replication import REPLICA, maybe_parse_version_origin
@@ -27,6 +26,7 @@ from metaraft.protocol.model import DeleteMarker, VersionSelector
 from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import ListVersions, ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
+from trilith._client.http import http_status_of
 
 _PAGES_MAX = 100
 """The maximum number of listing pages of one key's versions that are searched for a replica."""

@@ -3,8 +3,8 @@
 import math
 from dataclasses import dataclass
 
-from cluster.backoff import Backoff
 from metaraft.protocol.replication import BacklogEntry
+from trilith._backoff import Backoff
 
 KEYS_MAX = 10_000
 """The maximum number of keys per link with their own backoff. All other failed keys share one backoff."""

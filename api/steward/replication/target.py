@@ -16,7 +16,6 @@ from typing import Any
 
 import trio
 
-from api.client.http import PIECE_BYTES, Response, http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
 from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_version_ids_cannot_be_kept
@@ -29,6 +28,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.targets import Target
+from trilith._client.http import PIECE_BYTES, Response, http_status_of
 
 VERSIONING_CACHE_S = 1.0
 """How long unconditional writes rely on an answer that the target has versioning."""

@@ -11,7 +11,6 @@ from email.message import Message
 
 from msgspec.structs import replace
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client
 from api.client.s3_writes import (
     lock_from_headers,
@@ -47,6 +46,7 @@ from cluster.limits import KIB, MIB
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Inline, Parts
 from metaraft.protocol.replication import Delivery, ReplicationRoute
+from trilith._client.http import http_status_of
 
 _HEAD_FIRST_ABOVE_BYTES = MIB
 """The size above which a version is sent to another Trilith only after a HEAD has shown that it is missing there."""

@@ -16,7 +16,6 @@ import trio
 
 from api.client.s3 import S3Client, s3_path
 from api.core.operations.replication.configuration import decode, encode
-from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from api.runtime.http.ranges import Span
 from api.runtime.http.version_ids import version_id_of
 from api.runtime.workers.throttle import BandwidthLimiter
@@ -41,6 +40,7 @@ from metaraft.protocol.replication import (
     VerificationCursor,
     matching_replication_rule,
 )
+from trilith._protocol.content_check import CHECK_CONTENT, UNREADABLE
 
 STEP_ITEMS_MAX = 100
 """The number of versions or keys that one verification step handles."""

@@ -17,8 +17,6 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
-from api.client.http import http_status_of
-from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import s3_path
 from api.client.s3_writes import (
     begin_upload,
@@ -60,6 +58,8 @@ from metaraft.protocol.model import Checksum, ChecksumAlgorithm, DeleteMarker, V
 from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import ReplicationRoute
+from trilith._client.http import http_status_of
+from trilith._client.parts import PART_BYTES_MIN
 
 _SIMPLE_UPLOAD_PREFIX = "simple:"
 """The prefix of a recorded upload id which marks that the upload uses equal-sized parts and no checksum."""

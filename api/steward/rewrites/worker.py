@@ -21,7 +21,6 @@ from api.runtime.workers.worker import Worker
 from api.steward.rewrites.content import RewriteContent
 from api.steward.rewrites.free_space import RewriteAdmission
 from api.steward.rewrites.version import Rewriter
-from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, suppress_refused
 from cluster.limits import MIB
@@ -32,6 +31,7 @@ from metaraft.protocol.commands.rewrites import RecordRewriteError
 from metaraft.protocol.queries.rewrites import ListedRewrite, ListQueuedRewrites, ListRewrites
 from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.protocol.slices import Share
+from trilith._backoff import Backoff
 
 POLL_S = 2.0
 """How often a steward checks for versions queued for a rewrite. While there are none, this is the combined interval of

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.bench.hard_drives.drives import Drive, DriveWork, emulated_drive
 from chaos.bench.minio.stores import BUCKET, is_server_ready, running_server_process
 from chaos.bench.throughput import TargetBucket, measure_duration_s, send_expecting_success
@@ -16,6 +15,7 @@ from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.memory_groups import MemoryGroup, memory_group
 from cluster.errors import Unavailable
 from cluster.ports import free_loopback_ports
+from trilith._client.settings import ConnectionSettings
 
 type Action[T] = Callable[[Connection, T], Awaitable[object]]
 """One operation on an item, such as a key. It raises RuntimeError or ConnectionFailed if it fails."""

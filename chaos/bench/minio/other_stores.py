@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from chaos.bench.minio.stores import BUCKET, Store, running_trilith_server
 from chaos.bench.servers import ServerProcesses
@@ -20,6 +19,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.programs import run_program
 from cluster.errors import TrilithError, Unavailable
 from cluster.ports import free_loopback_ports
+from trilith._client.settings import ConnectionSettings
 
 _WEED_PORTS = ("s3", "master", "volume", "filer")
 

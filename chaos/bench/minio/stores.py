@@ -16,7 +16,6 @@ from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from cryptography import x509
 
-from api.client.endpoint import ConnectionSettings
 from chaos.bench.hosts import HOSTS, running_three_hosts
 from chaos.bench.servers import ServerProcesses
 from chaos.harness.local_cluster import LocalCluster
@@ -26,6 +25,7 @@ from cluster.identity import make_self_signed_certificate
 from cluster.local.supervisor import load_supervisor_config
 from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
+from trilith._client.settings import ConnectionSettings
 
 BUCKET, CODED_BUCKET = "load", "coded"
 

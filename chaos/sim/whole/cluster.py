@@ -14,7 +14,6 @@ import msgspec
 import trio
 from msgspec.structs import replace as changed
 
-from api.client.endpoint import ConnectionSettings
 from api.host.first_start import ROOT_VARIABLES
 from chaos.combined.site import TIMINGS
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -41,6 +40,7 @@ from cluster.master_key import MasterKey
 from cluster.tasks import open_unwrapping_nursery
 from cluster.work_folder import work_folder_if_running
 from metaraft.protocol.client import MetaClient
+from trilith._client.settings import ConnectionSettings
 
 RESTART_S = 1.0
 

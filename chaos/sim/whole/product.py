@@ -31,7 +31,6 @@ from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, rep
 lazy from api.cli import times
 lazy from api.cli.main import main
 lazy from api.cli.users import cluster_key
-lazy from api.client import failover
 lazy from api.host.backup import destination
 lazy from api.migration.minio import run_server
 lazy from api.runtime.server import kept_ports
@@ -49,8 +48,9 @@ lazy from metaraft.rows import cold_pages, lock_table
 lazy from metaraft.rows.verified_pages import VerifiedTree
 lazy from metaraft.server import member
 lazy from metaraft.storage import applier
+lazy from trilith._client import failover
 
-PACKAGES = ("cluster", "chunkd", "metaraft", "api")
+PACKAGES = ("cluster", "chunkd", "metaraft", "api", "trilith")
 
 _UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows)\b")
 """Matches the modules that are not imported, because they need optional libraries or another operating system, or

@@ -10,7 +10,6 @@ from typing import Any, NoReturn, override
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from api.operator.standby.lag import LagMeter
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.load.dialects import S3Dialect
@@ -20,6 +19,7 @@ from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, replace_attributes
 from chaos.sim.whole.cluster import RESTART_S, ROOT_KEY, Cluster, Server
 from metaraft.storage.database import Store
+from trilith._client.settings import ConnectionSettings
 
 INTERVAL_S = 0.5
 """The time between two operations of a client."""

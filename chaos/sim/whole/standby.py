@@ -19,10 +19,6 @@ from urllib.parse import quote
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
-from api.client.listings import list_objects
-from api.client.names import Name
 from api.host.standby import promotion
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.sim.machine.network import NETWORK
@@ -37,6 +33,10 @@ from metaraft.rows.lmdb import DATA_FILE, LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 from metaraft.storage.inspect import read_database_identity, set_hash_to_bytes, verify_all_rows
+from trilith._client.http import HttpClient
+from trilith._client.listings import list_objects
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
 
 NAME = "second"
 TIMEOUT_S = 150.0
@@ -195,7 +195,7 @@ class StandbySite:
         """Read every object of the promoted standby, write to each bucket, and return the objects' paths."""
         paths = set()
         for bucket in (one["name"] for one in json.loads((await self._send("GET", "/buckets")).body)["buckets"]):
-            with Client(self._access) as client:
+            with HttpClient(self._access) as client:
                 listed = await trio.to_thread.run_sync(list[Any], list_objects(client, Name(bucket, "")))
             for path in (f"/{bucket}/{one.key}" for one in listed):
                 response = await self._send("GET", _rest_path(path))

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.client import known_clusters, profiles
+from api.client import known_clusters, logins
 from api.client.endpoint import find_remote_connection_settings
 from cluster.config import FILE_NAME
 from cluster.errors import Refused
@@ -14,6 +14,7 @@ from cluster.local import public
 from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from trilith._client import profiles
 
 KEYS = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
 
@@ -35,7 +36,7 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
         await trilith("login", objects, **KEYS)
         await trilith("login", operator, "--name", "work", **KEYS)
         expected = profiles.Profile((objects,), ACCESS, SECRET, operator_endpoints=(operator,))
-        assert profiles.read("127.0.0.1") == profiles.read("work") == expected
+        assert profiles.read_profile("127.0.0.1") == profiles.read_profile("work") == expected
         assert profiles.profile_file("work").stat().st_mode & 0o777 == 0o600
         assert "default" in (await trilith("ls")).stdout
         assert "--profile work" in (await trilith("ls", code=1, AWS_ACCESS_KEY_ID="ANN")).stderr
@@ -83,12 +84,12 @@ def test_the_default_profile_yields_to_everything_that_names_a_cluster(monkeypat
     (tmp_path / FILE_NAME).touch()
     known_clusters.remember_cluster(tmp_path)
     for name in ("usual", "named"):
-        profiles.save(name, profiles.Profile((f"http://{name}.invalid", "http://next.invalid"), ACCESS, SECRET), b"")
+        logins.save(name, profiles.Profile((f"http://{name}.invalid", "http://next.invalid"), ACCESS, SECRET), b"")
     assert find_remote_connection_settings(None, None) is None
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
     assert find_remote_connection_settings(None, None, operator=True) is None  # the cluster that was started here
     monkeypatch.delenv("AWS_ENDPOINT_URL")
-    profiles.set_default_profile("usual")
+    logins.set_default_profile("usual")
     assert find_remote_connection_settings(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
     assert find_remote_connection_settings(None, None).endpoint == "http://exported.invalid"

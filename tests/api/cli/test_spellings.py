@@ -55,7 +55,7 @@ def texts(file: Path) -> Iterator[str]:
 
 def test_pages_and_messages_name_only_listed_commands_and_options() -> None:
     files = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    for top in ("api", "chunkd", "cluster", "metaraft"):
+    for top in ("api", "chunkd", "cluster", "metaraft", "trilith"):
         files += (file for file in (ROOT / top).rglob("*") if file.suffix in (".py", ".js", ".yaml"))
     found = {str(file.relative_to(ROOT)): [each for text in texts(file) for each in unlisted(text)] for file in files}
     assert {name: each for name, each in found.items() if each} == {}

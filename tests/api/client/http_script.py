@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from api.runtime.http.ports import PORTS_PATH
-from api.runtime.http.signatures import RequestKey, StreamDecryptor, parse_authorization
+from trilith._protocol.signatures import RequestKey, StreamDecryptor, parse_authorization
 
 SECRETS = ("SK", "root-secret")
 """The secret keys that the server knows."""

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from api.client import comparison
-from api.client.names import Name
-from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, error
 from tests.api.client.scripted_client import client_for
+from trilith._client.names import Name
+from trilith._protocol.schema import ObjectEntry
 
 WHEN = "2026-01-02T03:04:05.678Z"
 CRC = "ae8b14860a799888"  # of 123456789, the check value of CRC-64/NVME

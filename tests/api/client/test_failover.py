@@ -5,12 +5,12 @@ import socket
 
 import pytest
 
-from api.client import failover
-from api.client.endpoint import ConnectionSettings, require_endpoints
-from api.client.failover import Server, connect_to_first_available_server
-from api.client.http import ATTEMPTS, Client
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from tests.api.client.http_script import answering, error, hanging_up, scripted
+from trilith._client import failover
+from trilith._client.failover import Server, connect_to_first_available_server
+from trilith._client.http import ATTEMPTS, HttpClient
+from trilith._client.settings import ConnectionSettings, require_endpoints
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +26,7 @@ def down():
 
 
 def client_of(first, *others, **more):
-    return Client(ConnectionSettings(first, "AK", "SK", fallbacks=others, **more), pause=lambda _seconds: None)
+    return HttpClient(ConnectionSettings(first, "AK", "SK", fallbacks=others, **more), pause=lambda _seconds: None)
 
 
 def put(client, **options):

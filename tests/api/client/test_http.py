@@ -4,6 +4,7 @@ import io
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
@@ -11,10 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import ATTEMPTS, Client, UploadSource, decode
-from api.client.names import Name
-from api.client.paths import bucket_path, copy_headers, object_path
+from api.client.endpoint import advice_for_unresponsive_cluster
 from api.protocols.rest.headers import parse_copy_source_header as parsed_copy_source
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import make_ca, make_node_certificate
@@ -34,6 +32,10 @@ from tests.api.client.http_script import (
 from tests.api.client.scripted_client import client_for
 from tests.api.protocols.rest.routing import route_of
 from tests.api.refusals import raises_code
+from trilith._client.http import ATTEMPTS, HttpClient, UploadSource, decode
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, copy_headers, object_path
+from trilith._client.settings import ConnectionSettings
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
 
@@ -42,7 +44,7 @@ def body_of(data: bytes) -> Callable[[], UploadSource]:
     return lambda: io.BytesIO(data)
 
 
-def put(client: Client, data: bytes = b"abc") -> int:
+def put(client: HttpClient, data: bytes = b"abc") -> int:
     return client.call("PUT", "/objects/x", body=body_of(data), size=len(data)).status
 
 
@@ -110,13 +112,13 @@ def test_the_number_of_attempts_can_be_raised() -> None:
     steps = [*[answering(503, error("NoQuorum"))] * ATTEMPTS, answering(200)]
     with scripted(*steps) as script:
         access = ConnectionSettings(script.endpoint, "AK", "SK")
-        with Client(access, timeout_s=60, attempts=ATTEMPTS + 1, pause=lambda _: None) as client:
+        with HttpClient(access, timeout_s=60, attempts=ATTEMPTS + 1, pause=lambda _: None) as client:
             assert put(client) == 200
 
 
 @pytest.mark.parametrize("secure", [False, True])
 def test_a_request_can_be_interrupted_by_another_thread(tmp_path: Path, secure: bool) -> None:
-    waiting: list[Client] = []
+    waiting: list[HttpClient] = []
     context, certificate = server_context(tmp_path, "c") if secure else (None, None)
 
     def interrupt(sock: socket.socket, seen: Seen) -> None:
@@ -126,7 +128,7 @@ def test_a_request_can_be_interrupted_by_another_thread(tmp_path: Path, secure: 
 
     with scripted(interrupt, tls=context) as script:
         endpoint = f"https://127.0.0.1:{script.port}" if secure else script.endpoint
-        client = Client(ConnectionSettings(endpoint, "AK", "SK", certificate=certificate))
+        client = HttpClient(ConnectionSettings(endpoint, "AK", "SK", certificate=certificate))
         waiting.append(client)
         with pytest.raises(OutcomeUnknown):
             client.call("PUT", "/objects/x", body=body_of(b"abc"), size=3, repeatable=False)
@@ -233,7 +235,7 @@ def test_a_file_that_shrinks_or_cannot_be_read_is_refused_without_a_retry() -> N
 
 
 def test_an_invalid_header_is_refused_before_anything_is_sent() -> None:
-    with Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
+    with HttpClient(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
         for value in ("a\nInjected: b", "ü"):
             with pytest.raises(Refused, match="Content-Type"):
                 client.call("PUT", "/objects/x", headers={"Content-Type": value})
@@ -257,8 +259,8 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
     context, certificate = server_context(tmp_path / "ours", "c")
     other, _ = server_context(tmp_path / "other", "c")
 
-    def client(script: Script) -> Client:
-        return Client(ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=certificate))
+    def client(script: Script) -> HttpClient:
+        return HttpClient(ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=certificate))
 
     with scripted(answering(200, b"hello"), tls=context) as script, client(script) as connected:
         assert connected.call("GET", "/x").body() == b"hello"
@@ -275,7 +277,7 @@ def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path
     context, ca_cert = plain_certificates(tmp_path)
     with scripted(answering(200, b"hello"), tls=context) as script:
         access = ConnectionSettings(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))
-        with Client(access) as client:
+        with HttpClient(access) as client:
             assert client.call("GET", "/x").body() == b"hello"
 
 
@@ -301,22 +303,23 @@ def test_a_bucket_is_one_segment_of_the_path() -> None:
 
 def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> None:
     with scripted(answering(403, b"<Error/>")) as script:
-        client = Client(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False))
+        client = HttpClient(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False))
         with client, pytest.raises(Refused, match="the key was not sent") as raised:
             client.call("GET", "/buckets")
     assert raised.value.code == "NotTrilith"
     ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
     with scripted(ours, answering(200)) as script:
-        with Client(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False)) as client:
+        with HttpClient(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False)) as client:
             assert client.call("GET", "/buckets").status == 200
         assert [seen.signed_with for seen in script.seen] == ["", "AK:SK"]
 
 
 def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) -> None:
-    with scripted(answering(200)) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
+    with scripted(answering(200)) as script, HttpClient(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
         client.call("GET", "/buckets")
-    gone = ConnectionSettings(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
-    with Client(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
+    advice = partial(advice_for_unresponsive_cluster, tmp_path / "a b")
+    gone = ConnectionSettings(script.endpoint, "AK", "SK", advice_if_unreachable=advice)
+    with HttpClient(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
         client.call("GET", "/buckets")
 
 
@@ -326,7 +329,7 @@ def test_a_client_that_is_closed_while_it_connects_leaves_no_socket_open(monkeyp
         made.append(socket.socket())
         return made[-1]
 
-    made, client = [], Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK"), pause=lambda _seconds: None)
+    made, client = [], HttpClient(ConnectionSettings("http://127.0.0.1:1", "AK", "SK"), pause=lambda _seconds: None)
     monkeypatch.setattr(socket, "create_connection", connect_after_close)
     with pytest.raises(Unavailable):
         put(client)

@@ -11,20 +11,20 @@ import pytest
 import trio
 
 from api.cli.quotas import describe_quota
-from api.client import multipart, objects, resume_state
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
-from api.client.multipart import UploadOptions
-from api.client.names import Name
-from api.client.parts import PART_BYTES_MIN
 from api.client.progress import ProgressMeter
-from api.protocols.rest.schema import QuotaEntry
 from cluster.errors import Refused
 from tests.api.local_operations import etag_of
 from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.seeded import random_bytes
+from trilith._client import multipart, objects, resume_state
+from trilith._client.http import HttpClient
+from trilith._client.multipart import UploadOptions
+from trilith._client.names import Name
+from trilith._client.parts import PART_BYTES_MIN
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import QuotaEntry
 
 SIZE = 4 * PART_BYTES_MIN + 1000
 PARTS = 5
@@ -95,7 +95,7 @@ class FileUpload:
         copy = self.file.with_name("copy")
 
         def fetch() -> None:
-            with Client(self.access) as client:
+            with HttpClient(self.access) as client:
                 objects.get_file(client, X, copy, ProgressMeter(None))
 
         await trio.to_thread.run_sync(fetch)

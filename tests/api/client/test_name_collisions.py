@@ -8,8 +8,8 @@ import pytest
 from api.cli.objects.sync import SyncOptions, SyncResult, _delete_extra_files
 from api.cli.objects.sync_safeguards import ProtectedFolders
 from api.client import names
-from api.client.name_collisions import NameCollisionGuard, fold_case_and_unicode
 from cluster.errors import Refused
+from trilith._client.name_collisions import NameCollisionGuard, fold_case_and_unicode
 
 COMPOSED, DECOMPOSED = "caf\u00e9", "cafe\u0301"
 

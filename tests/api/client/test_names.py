@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.client import names
-from api.client.names import Name
 from cluster.errors import Refused
+from trilith._client.names import Name
 
 FOLDER = Path("/folder")
 

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 from awscrt.checksums import crc64nvme
 
-from api.client import listings, objects
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
-from api.client.names import Name
 from api.client.progress import ProgressMeter
 from cluster.errors import Corrupt, Refused, Unavailable
 from tests.api.client.http_script import answering, error
 from tests.api.client.scripted_client import client_for
+from trilith._client import listings, objects
+from trilith._client.http import HttpClient
+from trilith._client.names import Name
+from trilith._client.settings import ConnectionSettings
 
 X = Name("box", "x")
 DIGEST = f"Repr-Digest: sha-256=:{b64encode(hashlib.sha256(b'hello').digest()).decode()}:\r\n"
@@ -138,7 +138,7 @@ def test_the_content_type_is_guessed_only_for_files_without_an_encoding(
 
 
 def test_a_missing_file_and_a_folder_have_different_errors(tmp_path: Path) -> None:
-    with Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
+    with HttpClient(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
         for path, code in ((tmp_path / "none", "NoSuchFile"), (tmp_path, "NotAFile")):
             with pytest.raises(Refused) as raised:
                 objects.put_file(client, path, X, ProgressMeter(None), {})

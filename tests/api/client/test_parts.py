@@ -15,9 +15,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.client.endpoint import ConnectionSettings
-from api.client.names import Name
-from api.client.parts import (
+from api.client.progress import ProgressMeter
+from cluster.errors import Corrupt, Refused
+from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
+from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted
+from tests.polling import TIMEOUT_S
+from trilith._client.names import Name
+from trilith._client.parts import (
     PART_BYTES,
     PART_BYTES_MAX,
     PART_BYTES_MIN,
@@ -26,12 +30,8 @@ from api.client.parts import (
     choose_part_size,
     split_into_parts,
 )
-from api.client.progress import ProgressMeter
-from api.protocols.rest.schema import PartEntry
-from cluster.errors import Corrupt, Refused
-from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
-from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted
-from tests.polling import TIMEOUT_S
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.schema import PartEntry
 
 X = Name("box", "a/b ü")
 DATA = b"first one" + b"second 1!" + b"last"

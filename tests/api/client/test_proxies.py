@@ -4,12 +4,12 @@ import os
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.migration.importing.source import SourceClient
 from cluster.errors import Refused
 from cluster.outside_proxy import environment_proxy_for_url
 from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, scripted
+from trilith._client.settings import ConnectionSettings
 
 
 @pytest.fixture(autouse=True)

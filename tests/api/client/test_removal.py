@@ -2,9 +2,9 @@
 
 from unittest.mock import patch
 
-from api.client import objects
 from tests.api.cli.served import commands
 from tests.api.protocols.s3.permissions.users import allow, user
+from trilith._client import objects
 
 
 async def test_objects_are_deleted_in_batches() -> None:

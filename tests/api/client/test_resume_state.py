@@ -8,10 +8,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from api.client import resume_state
-from api.client.names import Name
-from api.client.resume_state import UploadState
 from cluster.errors import Refused
+from trilith._client import resume_state
+from trilith._client.names import Name
+from trilith._client.resume_state import UploadState
 
 ENDPOINT = "http://127.0.0.1:9000"
 X = Name("box", "x")
@@ -103,8 +103,8 @@ def test_an_invalid_state_is_ignored(folder: Path, raw: bytes) -> None:
 def test_another_process_is_refused_while_the_state_is_open() -> None:
     program = (
         "from pathlib import Path\n"
-        "from api.client import resume_state\n"
-        "from api.client.names import Name\n"
+        "from trilith._client import resume_state\n"
+        "from trilith._client.names import Name\n"
         f"with resume_state.open_resume_file({ENDPOINT!r}, Name('box', 'x'), Path('/f')):\n"
         "    pass\n"
     )

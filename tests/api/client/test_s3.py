@@ -2,11 +2,11 @@
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, server_reason_of
 from api.protocols.s3.protocol.errors import error_response, s3_error_message
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, scripted
+from trilith._client.settings import ConnectionSettings
 
 
 @pytest.mark.parametrize(("code", "lock"), [("ObjectLocked", ": a legal hold"), ("AccessDenied", None)])

@@ -12,15 +12,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from api.client import signing
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from cluster.errors import Refused
 from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import SECRET, running_cluster
 from tests.seeded import random_bytes
+from trilith._client import signing
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 OBJECT = "/buckets/default/objects/a"
 ASKS_FOR_SECRET = answering(
@@ -53,7 +53,7 @@ async def relayed(endpoint, capture, change=bytes):
 
 async def call(access, method, content=None, **options):
     def send():
-        with Client(access, attempts=1) as client:
+        with HttpClient(access, attempts=1) as client:
             body = None if content is None else lambda: io.BytesIO(content)
             return client.call(method, OBJECT, body=body, **options).body()
 
@@ -141,7 +141,7 @@ async def test_an_old_signature_is_refused_and_a_client_with_a_wrong_clock_adapt
 
 
 def test_a_server_that_asks_for_the_secret_does_not_get_it():
-    with scripted(ASKS_FOR_SECRET) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
+    with scripted(ASKS_FOR_SECRET) as script, HttpClient(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
         with pytest.raises(Refused):
             client.call("GET", "/buckets")
         assert [seen.signed_with for seen in script.seen] == ["AK:SK"]

@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from api.protocols.rest.schema import ObjectEntry
 from chaos.faults.clocks import find_timestamp_order_violations
+from trilith._protocol.schema import ObjectEntry
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection, ConnectionFailed
+from trilith._client.settings import ConnectionSettings
 
 SIZE = 3_000_000
 SIZED = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % SIZE + bytes(SIZE)

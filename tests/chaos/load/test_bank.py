@@ -11,11 +11,11 @@ from random import Random
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import ConnectionFailed, RequestNotSent, Response
 from chaos.load import bank as bank_module
 from chaos.load.bank import BUCKET, BankWorkload
 from chaos.load.recovery_time import WriteTimeline
+from trilith._client.settings import ConnectionSettings
 
 DEFECTS = {
     "keeps a refused half": "have the wrong total balance",

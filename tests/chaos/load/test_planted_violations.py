@@ -8,12 +8,12 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.combined import violation_report
 from chaos.harness.http_client import Response
 from chaos.load import dialects
 from chaos.load.load import FULL_MIX, ClientLoad
 from chaos.load.verdict import count_lost_writes, find_violations
+from trilith._client.settings import ConnectionSettings
 
 DEFECTS = ("lost write", "stale read", "resurrected key", "incomplete list", "wrong bytes", "wrong range")
 

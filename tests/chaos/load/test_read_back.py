@@ -3,12 +3,12 @@
 import pytest
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import ConnectionFailed, Response
 from chaos.load import dialects
 from chaos.load.history import ABSENT, Operation
 from chaos.load.load import ClientLoad
 from chaos.load.read_back import find_lost_writes
+from trilith._client.settings import ConnectionSettings
 
 ACCESS = ConnectionSettings("http://127.0.0.1:1", "a", "s")
 MARKER = Response(405, {"x-delete-marker": "true"})

@@ -1,9 +1,9 @@
 """Lost writes: the last acknowledged write of a key is no longer read."""
 
-from api.client.endpoint import ConnectionSettings
 from chaos.load.history import ABSENT, Operation
 from chaos.load.load import ClientLoad
 from chaos.load.verdict import count_lost_writes, find_violations
+from trilith._client.settings import ConnectionSettings
 
 
 def load_with(*operations: Operation) -> ClientLoad:

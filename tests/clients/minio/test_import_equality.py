@@ -2,7 +2,6 @@
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.inventory import Inventory
 from api.protocols.s3.formats.locks import BYPASS
@@ -13,6 +12,7 @@ from tests.migration.facts import differences, read_facts
 from tests.migration.filling import HIDDEN, admin, fill, put
 from tests.migration.importing import following, run_import
 from tests.migration.stores import ENCODING, KEY_NAME, ROOT, VARIABLES, Service
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.clients
 

@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from api.client.http import Client
 from tests.clients.provisioning.provisioned import client
 from tests.clients.provisioning.terraform import Terraform
 from tests.clients.scenarios.steps import new_name
+from trilith._client.http import HttpClient
 
 pytestmark = pytest.mark.clients
 
@@ -73,7 +73,7 @@ def target(store):
         "user": access.access_key,
         "secret": access.secret_key,
     }
-    with Client(store.roles.access(operator=True)) as operator:
+    with HttpClient(store.roles.access(operator=True)) as operator:
         operator.send_json("POST", "/targets", json.dumps(body).encode()).body()
     return name
 

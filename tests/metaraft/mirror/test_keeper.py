@@ -11,7 +11,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cluster.backoff import Backoff
 from cluster.disk import Disk as Files
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.host_files import COPY_FILE
@@ -42,6 +41,7 @@ from tests.metaraft.metadata import disk_id
 from tests.metaraft.mirror.drives import COPY_BASE, Drives, label
 from tests.metaraft.mirror.hosts import flip, host_with, replayed
 from tests.polling import until
+from trilith._backoff import Backoff
 
 SHORT_LOG = replace(SMALL, journal_segment_bytes=64 * KIB, journal_tail_bytes=256 * KIB)
 

@@ -7,7 +7,6 @@ import threading
 import pytest
 import trio
 
-from cluster.backoff import Backoff
 from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.mirror import builder, drive, synchronous
 from metaraft.mirror.reader import find_mirrors
@@ -19,6 +18,7 @@ from metaraft.protocol.model import Replicated
 from tests.metaraft.mirror.drives import Drives
 from tests.metaraft.mirror.hosts import host_with
 from tests.polling import until
+from trilith._backoff import Backoff
 
 FULL, BROKEN = OSError(errno.ENOSPC, "No space left on device"), OSError(errno.EIO, "Input/output error")
 

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from cluster.backoff import Backoff
 from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.mirror import drive, keeper, pair, pair_keeper, synchronous
 from metaraft.mirror.pair import PairLayout
@@ -20,6 +19,7 @@ from tests.metaraft.cluster import soon
 from tests.metaraft.mirror.drives import Drives, label
 from tests.metaraft.mirror.hosts import host_with
 from tests.polling import until
+from trilith._backoff import Backoff
 
 BROKEN = OSError(errno.EIO, "Input/output error")
 

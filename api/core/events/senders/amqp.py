@@ -33,7 +33,7 @@ from api.core.events.senders.broker import (
 from api.core.events.senders.pace import Overloaded
 from api.core.events.senders.relay import route_to_broker
 from api.runtime.outbound.tls import tls_context
-from cluster.backoff import Backoff
+from trilith._backoff import Backoff
 
 _URL_FORMAT = (
     "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"

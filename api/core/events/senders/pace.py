@@ -14,8 +14,8 @@ Rules:
 import trio
 
 from api.core.events.senders import Message, Sender
-from cluster.backoff import Backoff
 from cluster.errors import Unavailable
+from trilith._backoff import Backoff
 
 INITIAL_CONCURRENCY = 4
 

@@ -22,11 +22,11 @@ import trio
 from api.core.events.senders import Destination, Message, Rejected, Sender
 from api.core.events.senders.pace import Overloaded, ThrottledSender
 from api.runtime.outbound.http import CONNECTIONS_MAX, ExternalHttpClient
-from api.runtime.outbound.retry_after import retry_after_s
 from api.runtime.outbound.tls import tls_context
-from cluster.backoff import Backoff
 from cluster.errors import Refused, Unavailable
 from cluster.text import human_seconds
+from trilith._backoff import Backoff
+from trilith._protocol.retry_after import retry_after_s
 
 RESPONSE_TIMEOUT_S = 15.0
 """How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""

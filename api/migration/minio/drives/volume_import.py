@@ -6,8 +6,6 @@ from contextlib import nullcontext
 from typing import NamedTuple
 from urllib.parse import quote
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from api.migration.importing.report import Remark, Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, run_import
 from api.migration.minio.drives.client import make_volume_source
@@ -18,6 +16,8 @@ from api.migration.minio.users.creation import UserImporter
 from api.migration.minio.users.removals import Removals, track_removals
 from cluster.errors import Refused, suppress_refused
 from cluster.text import plural_with_commas
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 
 class VolumeImportResult(NamedTuple):
@@ -91,7 +91,7 @@ def _create_kms_key_like_minio(volume: Volume, operator: ConnectionSettings, rem
         return []
     item = f"encryption key {name}"
     try:
-        with Client(operator) as client, suppress_refused("NamedKeyExists"):
+        with HttpClient(operator) as client, suppress_refused("NamedKeyExists"):
             with suppress_refused("NoSuchNamedKey"):
                 client.call("GET", f"/kms/{quote(name, safe='')}").body()
                 removals.confirm(item)

@@ -3,11 +3,11 @@
 import json
 from typing import Any
 
-from api.client.http import Client
-from api.client.paths import bucket_path
 from api.core.operations.names import check_bucket_name
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused, suppress_refused
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
 
 type Statement = dict[str, Any]
 
@@ -45,7 +45,7 @@ def default_buckets(variables: MinioVariables) -> dict[str, str]:
     return found
 
 
-def make_bucket(client: Client, name: str, mode: str) -> bool:
+def make_bucket(client: HttpClient, name: str, mode: str) -> bool:
     """Create a bucket with an anonymous access mode, and return whether it is new. An existing bucket keeps its policy.
     Raises TrilithError if a request fails."""
     with suppress_refused("NoSuchBucket"):
@@ -59,7 +59,7 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
     return True
 
 
-def change_anonymous_mode(client: Client, name: str, before: str, after: str) -> bool:
+def change_anonymous_mode(client: HttpClient, name: str, before: str, after: str) -> bool:
     """Replace a bucket's anonymous access mode, and return whether its policy still had the mode `before`. Raises
     TrilithError if a request fails."""
     path, policy = f"{bucket_path(name)}/policy", dict[str, Any](Version="2012-10-17", Statement=[])

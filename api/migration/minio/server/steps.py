@@ -8,8 +8,6 @@ from pathlib import Path
 from urllib.parse import quote
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import Client
-from api.client.paths import bucket_path
 from api.client.terminal import print_message
 from api.migration.minio.server.buckets import ANONYMOUS_MODES, change_anonymous_mode, make_bucket
 from api.migration.minio.server.effects import read_effects, record_effects
@@ -20,8 +18,10 @@ from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import read_credentials
 from cluster.local.endpoints import Endpoints
-lazy from api.client.listings import list_buckets
+from trilith._client.http import HttpClient
+from trilith._client.paths import bucket_path
 lazy from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
+lazy from trilith._client.listings import list_buckets
 
 
 def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
@@ -29,7 +29,7 @@ def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
     root would shadow that key."""
     root = read_credentials(config.path(config.identity.credentials))
     after: str | None = "" if root.account else None
-    with Client(local_root_connection_settings(config, endpoints.operator)) as client:
+    with HttpClient(local_root_connection_settings(config, endpoints.operator)) as client:
         while after is not None:
             page = json.loads(client.call("GET", "/users", query={"after": after}).body())
             for user in page["users"]:
@@ -48,7 +48,7 @@ def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
 
 def store_notification_targets(targets: dict[str, TargetFields], config: Config, endpoints: Endpoints) -> None:
     """Create the notification targets, or update them if they exist. Raises TrilithError if a request fails."""
-    with Client(local_root_connection_settings(config, endpoints.operator)) as client:
+    with HttpClient(local_root_connection_settings(config, endpoints.operator)) as client:
         for name, target in targets.items():
             try:
                 with suppress_refused("NoSuchTarget"):
@@ -66,7 +66,7 @@ def remove_targets_without_variables(targets: Collection[str], config: Config, e
     gone = {*read_effects(config).targets} - {*targets}
     for name in gone - targets_from_variables(MinioVariables(read_stored_variables(config))).keys() if gone else ():
         try:
-            with Client(local_root_connection_settings(config, endpoints.operator)) as client:
+            with HttpClient(local_root_connection_settings(config, endpoints.operator)) as client:
                 client.call("DELETE", f"/targets/{quote(name, safe='')}").body()
         except Refused as error:
             if error.code == "TargetInUse":
@@ -87,7 +87,7 @@ def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config,
     A bucket that `modes` has opened at an earlier start follows a change of its mode.
     """
     opened = read_effects(config).modes
-    with Client(local_root_connection_settings(config, endpoints.object)) as client:
+    with HttpClient(local_root_connection_settings(config, endpoints.object)) as client:
         for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
             if make_bucket(client, name, mode):
                 print_message(f"created the bucket {name}")
@@ -106,7 +106,7 @@ def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -
     """Create an encryption key with the name in MINIO_KMS_SECRET_KEY. Every user may use it, as in MinIO."""
     try:
         with (
-            Client(local_root_connection_settings(config, endpoints.operator)) as client,
+            HttpClient(local_root_connection_settings(config, endpoints.operator)) as client,
             suppress_refused("NamedKeyExists"),
         ):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
@@ -116,7 +116,7 @@ def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -
 
 def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:
     """Enable default encryption on the existing buckets too, as MINIO_KMS_AUTO_ENCRYPTION does in MinIO."""
-    with Client(local_root_connection_settings(config, endpoints.object)) as client:
+    with HttpClient(local_root_connection_settings(config, endpoints.object)) as client:
         for name in [bucket.name for bucket in list_buckets(client) if not bucket.encrypted]:
             with suppress_refused("NoSuchBucket"):
                 current = json.loads(client.call("GET", path := f"{bucket_path(name)}/encryption").body())

@@ -42,7 +42,6 @@ import trio
 from msgspec.structs import replace
 
 from api.client.endpoint import local_root_connection_settings
-from api.client.http import http_status_of
 from api.client.terminal import print_message
 from api.host.folders.folder_set import FolderSet, require_write_permission
 from api.host.run import open_folders, run_host
@@ -102,6 +101,7 @@ from cluster.local.takeover import (
 from cluster.planner.model import Choices
 from cluster.ports import format_listen_address
 from cluster.text import human_bytes, plural, plural_with_commas
+from trilith._client.http import http_status_of
 
 _NAMES_MAX = 5  # how many of MinIO's items that were not imported are stored for `trilith status` to list
 _PROGRESS_INTERVAL_S = 10.0

@@ -13,8 +13,6 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, unquote
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from api.client.s3 import S3Client, call_iam, guess_root_element
 from api.core.access.external import external_name_from_iam_path
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, DISABLING_POLICY
@@ -25,6 +23,8 @@ from api.migration.minio.users.plan import PlannedKey, UserPlan
 from api.migration.minio.users.removals import Removals
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 _BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:policy/"
 _LEGACY_DENY_ALL_POLICY = "AWSDenyAll"  # earlier releases attached this policy to a disabled group
@@ -43,7 +43,7 @@ class UserImporter:
     ) -> None:
         self._removals = removals
         self._plan, self._export, self._access = plan, plan.export, access
-        self._client, self._operator = S3Client(access, service="iam"), Client(operator)
+        self._client, self._operator = S3Client(access, service="iam"), HttpClient(operator)
         self._arns = {name: _BUILT_IN_ARN_PREFIX + name for name in plan.built_in}
         self._users: set[str] = set()
         self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}

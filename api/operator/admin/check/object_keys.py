@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from api.client.names import Name
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.kms.registry import read_named_keys
@@ -22,6 +21,7 @@ from metaraft.protocol.check import ObjectWithMissingKey
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.named_keys import ALL_KEY_VERSIONS, FindOutdatedKeys
+from trilith._client.names import Name
 
 LISTED_MAX = 100_000
 """The maximum number of versions and uploads that the result lists."""

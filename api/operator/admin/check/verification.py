@@ -20,7 +20,6 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.client.names import Name
 from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_scheme, read_chunk_rows
 from api.operator.admin.action import Admin
 from api.operator.admin.check import bookmarks
@@ -35,6 +34,7 @@ from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
 from metaraft.protocol.queries.objects import ListVersions
+from trilith._client.names import Name
 
 REMEMBERED_MAX = 1_000_000
 """The maximum number of chunks that are kept in memory (about 200 MB).

@@ -25,12 +25,12 @@ import trio
 from api.core.access.bearer import SESSION_HEADER
 from api.core.operations.object_reads import open_as_stream
 from api.protocols.rest.bodies import json_response, read_json, read_small_body
-from api.protocols.rest.schema import ErrorBody, ObjectEntry, ObjectPage
 from api.runtime.http.messages import NO_BODY, Handler, ObjectOutcome, Request, RequestLogFields, Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB, Limits
 from cluster.memory import memory_budget
+from trilith._protocol.schema import ErrorBody, ObjectEntry, ObjectPage
 lazy from api.operator.console.zips.names import EntryNames
 lazy from api.operator.console.zips.writer import Entry, stream_zip
 

@@ -7,8 +7,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.client.terminal import print_json, print_line, print_message
 from api.operator.declarations.file.reading import read_declaration
@@ -17,6 +15,8 @@ from api.operator.declarations.file.writing import format_inline_toml
 from api.operator.declarations.schema import APPLY_S_MAX, SECRET_FIELDS, ApplyResult, Change, ExportResult
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 _TIMEOUT_S = APPLY_S_MAX + 30
 
@@ -51,10 +51,10 @@ def apply_declaration_file(
 
 
 @contextmanager
-def long_timeout_client(access: ConnectionSettings) -> Iterator[Client]:
+def long_timeout_client(access: ConnectionSettings) -> Iterator[HttpClient]:
     """Open a client of the operator port with a timeout that is long enough for applying a declaration."""
     try:
-        with Client(access, timeout_s=_TIMEOUT_S) as client:
+        with HttpClient(access, timeout_s=_TIMEOUT_S) as client:
             yield client
     except Refused as error:
         if error.code == "AccessDenied":

@@ -1,4 +1,4 @@
-"""Applies `cluster.folder_names` to the prefixes of the rules in a declaration file.
+"""Applies `trilith._protocol.folder_names` to the prefixes of the rules in a declaration file.
 
 The key `partial_name` exists only in the file. In the operator API, a rule's `prefix` has S3's meaning.
 """
@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from api.operator.declarations.schema import Declaration, raise_if_problems
 from cluster.errors import Refused
-from cluster.folder_names import KeySelection
+from trilith._protocol.folder_names import KeySelection
 
 _KINDS = ("lifecycle", "replication", "notification", "inventory")
 _PARTIAL_NAME = "partial_name"

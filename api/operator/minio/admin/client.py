@@ -2,10 +2,10 @@
 
 import json
 
-from api.client.http import Response
 from api.client.s3 import S3Client
 from api.operator.minio.admin.encryption import encrypt
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from trilith._client.http import Response
 
 _ADMIN_PATH_PREFIX = "/minio/admin/"
 _ERROR_BYTES_MAX = 64 * 1024

@@ -32,7 +32,6 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import xml_response
-from api.runtime.http.content_check import requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.http.version_ids import parse_version, version_id_of
 from cluster.errors import Refused
@@ -41,6 +40,7 @@ from metaraft.protocol.new_ids import new_version_id
 from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
+from trilith._protocol.content_check import requests_content_check
 lazy from api.core.operations.search import ReadableAttributes, readable_attributes
 
 _REVISION_MARKER = re.compile("@[0-9a-f]{16}")

@@ -33,12 +33,12 @@ from api.protocols.s3.protocol.responses import empty_response
 from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemented_error
 from api.runtime.admission.documents import RequestBodyMemoryLimit
 from api.runtime.http.conditions import NO_CONDITION
-from api.runtime.http.content_types import guess_content_type
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB
+from trilith._protocol.content_types import guess_content_type
 
 CONCURRENT_PUTS = 64
 """The number of files of one archive that are stored concurrently, so that small files share disk and metadata

@@ -40,7 +40,6 @@ from api.runtime.http.conditions import (
     parse_conditions,
     precondition_failed,
 )
-from api.runtime.http.content_check import UNREADABLE, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.http.ranges import Span, content_range, parse_range, requested_start_and_length
 from api.runtime.http.storage_classes import storage_class_headers
@@ -48,6 +47,7 @@ from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
+from trilith._protocol.content_check import UNREADABLE, requests_content_check
 
 _NOT_MODIFIED_HEADERS = frozenset({*HEADERS_REPEATED_IN_304, REDIRECT})
 """The stored headers that a 304 response includes. The redirect location is among them, because a website must also

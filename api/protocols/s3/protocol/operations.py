@@ -15,7 +15,7 @@ from api.core.encryption.headers import (
 from api.protocols.s3.protocol.checksums import HEADERS
 from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.unimplemented import UNIMPLEMENTED
-from api.runtime.http.content_check import CHECK_CONTENT
+from trilith._protocol.content_check import CHECK_CONTENT
 
 __all__ = ["BY_NAME", "OPERATIONS", "Operation"]
 

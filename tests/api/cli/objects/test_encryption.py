@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from api.client import multipart, parts
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.cli.served import commands
 from tests.api.core.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64
+from trilith._client import multipart, parts
 
 
 @pytest.fixture(autouse=True)

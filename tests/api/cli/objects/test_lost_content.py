@@ -4,10 +4,8 @@ import json
 
 import pytest
 
-from api.client import multipart
 from api.client.s3 import S3Client
 from api.core.data import readability
-from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from tests.api.cli.jobs.running import with_steward
 from tests.api.cli.served import commands
 from tests.api.migration.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
@@ -16,6 +14,8 @@ from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
+from trilith._client import multipart
+from trilith._protocol.content_check import CHECK_CONTENT, UNREADABLE
 
 OLD, NEW = random_bytes(5000), random_bytes(6000)
 

@@ -10,11 +10,11 @@ import pytest
 
 from api.cli.objects import equal_files
 from api.cli.objects import sync as module
-from api.client.http import Client
-from api.protocols.rest.schema import ObjectEntry
 from cluster.host_files import BACKUP_FOLDER
 from tests.api.cli.served import commands
 from tests.replicas import replicas_below
+from trilith._client.http import HttpClient
+from trilith._protocol.schema import ObjectEntry
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     found: list[str] = []
     has_bytes_of = module.comparison.has_same_content
 
-    def noting(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
+    def noting(client: HttpClient, bucket: str, entry: ObjectEntry, file: Path) -> bool:
         found.append(file.name)
         return has_bytes_of(client, bucket, entry, file)
 

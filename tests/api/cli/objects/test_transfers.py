@@ -6,12 +6,12 @@ import pytest
 
 from api.cli.objects.transfers import Transfers
 from api.cli.output import SkippedObjects
-from api.client import objects
-from api.client.endpoint import ConnectionSettings
-from api.client.multipart import LARGE_BYTES
 from api.client.progress import ProgressMeter
 from cluster.errors import Refused, Unavailable
 from tests.api.cli.served import commands
+from trilith._client import objects
+from trilith._client.multipart import LARGE_BYTES
+from trilith._client.settings import ConnectionSettings
 
 TIMEOUT_S = 60
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from api.client.names import Name
 from api.operator.admin.check import replicas
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
@@ -21,6 +20,7 @@ from tests.api.steward.local_steward import delete, rows, settled, steward, stop
 from tests.api.steward.local_stripes import Stripes
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
+from trilith._client.names import Name
 
 pytestmark = pytest.mark.exhaustive
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from api.cli.local.status import local_process_states
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
+from api.client.endpoint import advice_for_unresponsive_cluster
 from api.host.admin import processes as nodes
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import FILE_NAME, dump
@@ -22,6 +22,7 @@ from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.local.supervised import Messages, config, shell, supervisor
 from tests.polling import until
+from trilith._client.settings import ConnectionSettings
 
 
 def node(folder: Path, *words: str) -> Result:

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from api.cli.slow_requests import post_long_running_request
 from api.client.encryption import customer_key_headers
-from api.client.names import Name
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_object_subresource
 from api.host.backup import version_writer
@@ -38,6 +37,7 @@ from tests.api.host.backup.site import blocking, body_of, flip, running_site
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS
 from tests.seeded import random_bytes
+from trilith._client.names import Name
 
 STORED = Path(__file__).parents[3] / "stored"
 SSE = {"x-amz-server-side-encryption": "AES256"}

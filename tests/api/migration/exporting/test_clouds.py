@@ -9,11 +9,9 @@ from urllib.parse import unquote
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.exporting import stores
 from api.migration.importing import attempts
-from cluster.backoff import Backoff
 from cluster.limits import MIB
 from tests.api.migration.exporting.proxy import proxy, refusal
 from tests.api.migration.importing.between_clusters import blocking
@@ -23,6 +21,8 @@ from tests.migration.export_oracle import contents, list_buckets, read_bucket
 from tests.migration.exporting import HOLD, WITH_LOCK, export, run_command, set_policy, statement
 from tests.migration.filling import put, upload
 from tests.seeded import random_bytes
+from trilith._backoff import Backoff
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.exhaustive
 

@@ -3,7 +3,6 @@
 import pytest
 
 from api.cli.exporting import s3_command
-from api.client.endpoint import ConnectionSettings
 from api.migration.exporting.options import Options
 from api.migration.exporting.run import Export
 from cluster.errors import Unavailable
@@ -14,6 +13,7 @@ from tests.migration import exporting
 from tests.migration.export_oracle import contents, list_buckets, read_bucket
 from tests.migration.exporting import HOLD, WITH_LOCK, empty_cluster, export, run_command, set_policy, statement
 from tests.migration.filling import admin, configure, put
+from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.exhaustive
 

@@ -9,10 +9,10 @@ import trio
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.errors import Refused
 from tests.api.whole_cluster import ACCESS, SECRET
+from trilith._client.settings import ConnectionSettings
 
 
 def run(source: ConnectionSettings, target: ConnectionSettings, *arguments: str) -> Result:

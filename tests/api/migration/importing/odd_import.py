@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from tests.api.whole_cluster import ACCESS, SECRET
+from trilith._client.settings import ConnectionSettings
 
 
 def md5(body: bytes) -> str:

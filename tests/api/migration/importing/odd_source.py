@@ -8,8 +8,8 @@ from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
-from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.protocol import xml
+from trilith._client.settings import ConnectionSettings
 
 
 @dataclass

@@ -2,11 +2,11 @@
 
 import json
 
-from api.client.http import Client
 from api.client.inventory import inventory_path, list_inventories
 from api.core.access.principal import account_id
 from tests.api.core.inventory.site import configuration
 from tests.api.migration.importing.between_clusters import _environment, blocking, run  # noqa: F401 - a fixture
+from trilith._client.http import HttpClient
 
 
 @blocking
@@ -15,7 +15,7 @@ def test_an_inventory_is_copied_after_its_destination(source, target):
         return json.loads(run(source, target, "box", "reports", "--json").stdout)["not_copied"]
 
     path = inventory_path("box", "one")
-    with Client(source) as there, Client(target) as here:
+    with HttpClient(source) as there, HttpClient(target) as here:
         for name in ("box", "reports"):
             there.call("PUT", f"/buckets/{name}").body()
         there.send_json("PUT", path, configuration({"AccountId": account_id(source.access_key)})).body()

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
 from api.migration.importing.listing import list_key_versions
@@ -26,6 +25,7 @@ from tests.api.protocols.s3.objects.lock_requests import HELD, LATE, default, re
 from tests.api.protocols.s3.permissions.users import allow, user
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
+from trilith._client.settings import ConnectionSettings
 
 
 @pytest.mark.exhaustive

@@ -8,7 +8,6 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.listing import list_keys_with_versions
 from tests.api.core.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
@@ -18,6 +17,7 @@ from tests.api.migration.importing.odd_source import Stored, odd_source
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 
 @pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])

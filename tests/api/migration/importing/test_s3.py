@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
 from api.migration.importing.inventory import Inventory
@@ -24,6 +23,7 @@ from tests.api.migration.importing.between_clusters import _environment, blockin
 from tests.api.migration.importing.buckets import content, put, put_parts
 from tests.api.refusals import raises_code
 from tests.seeded import random_bytes
+from trilith._client.settings import ConnectionSettings
 
 KEYS = ("a b", "a+b", "../x", "ü/😀", "k" * 1024, "a//b", "%2F", "#?&=", "dir/", " ", "new\nline", "~-_.")
 

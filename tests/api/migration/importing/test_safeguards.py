@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from api.client.http import http_status_of
 from api.client.s3 import S3Client
 from api.migration.importing.lifecycle import without_additional_expiry
 from api.migration.importing.listing import list_buckets_with_dates, list_objects
@@ -19,6 +18,7 @@ from tests.api.migration.importing.buckets import put
 from tests.api.migration.importing.odd_source import Stored, odd_source, refusal
 from tests.api.served_cluster import served
 from tests.polling import block_until
+from trilith._client.http import http_status_of
 
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 

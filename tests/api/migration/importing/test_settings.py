@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.settings import get_versioning, set_versioning
 
 # A fixture.
 from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
 from tests.api.migration.importing.buckets import put
+from trilith._client.settings import ConnectionSettings
 
 
 @dataclass

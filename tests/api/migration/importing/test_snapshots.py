@@ -2,10 +2,10 @@
 
 import json
 
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from tests.api.migration.importing.between_clusters import _environment, blocking, run  # noqa: F401 - a fixture
 from tests.api.migration.importing.buckets import content, put
+from trilith._client.settings import ConnectionSettings
 
 
 @blocking

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from api.client.http import Client
 from api.operator.declarations.file.reading import read_declaration
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetBucketSetting, SetVersioning
 from tests.api.cli.served import commands
 from tests.api.operator.declarations.sites import running_site
 from tests.api.users import add, operator
+from trilith._client.http import HttpClient
 
 APP = """
 [bucket.photos]
@@ -219,7 +219,7 @@ async def test_an_interrupted_command_says_that_the_cluster_may_go_on(tmp_path, 
         raise KeyboardInterrupt
 
     async with running_site(tmp_path) as site:
-        monkeypatch.setattr(Client, "send_json", interrupt)
+        monkeypatch.setattr(HttpClient, "send_json", interrupt)
         assert "may continue" in (await site.apply("[bucket.photos]", code=130)).stderr
         assert "may continue" not in (await site.apply("[bucket.photos]", "--plan", code=130)).stderr
 

@@ -8,9 +8,9 @@ import trio
 from botocore.config import Config
 from botocore.session import get_session
 
-from api.client.endpoint import ConnectionSettings
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
+from trilith._client.settings import ConnectionSettings
 
 KEY = "\U0001f600" * 256
 LETTER = "\U00010400"  # of 4 bytes, so of 12 when it is encoded

@@ -7,8 +7,6 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client
 from api.steward.host_sync import sharing
 from api.steward.host_sync.items import item_has_content, read_shared_item, write_shared_items
 from api.steward.host_sync.sharing import renew_certificate
@@ -18,6 +16,8 @@ from cluster.host_files import CERTIFICATE
 from cluster.identity import make_self_signed_certificate
 from cluster.local import public
 from tests.api.client.http_script import answering, scripted
+from trilith._client.http import HttpClient
+from trilith._client.settings import ConnectionSettings
 
 
 async def test_a_renewed_copy_of_an_earlier_certificate_is_no_difference_between_hosts(tmp_path, monkeypatch):
@@ -48,7 +48,7 @@ def test_a_running_command_accepts_the_renewed_certificate(tmp_path):
     )
     with scripted(answering(200), tls=tls) as script:
         access = ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=known)
-        with Client(access) as client:
+        with HttpClient(access) as client:
             assert client.call("GET", "/").status == 200
 
 

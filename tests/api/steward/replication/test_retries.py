@@ -4,8 +4,8 @@ import pytest
 
 from api.steward.replication import retries
 from api.steward.replication.link import RETRY_S_MAX
-from cluster.backoff import Backoff
 from metaraft.protocol.replication import BacklogEntry
+from trilith._backoff import Backoff
 
 
 def attempts_of_an_hour(*, has_uploaded, hastens=False, failed=False):

@@ -16,8 +16,6 @@ from botocore.exceptions import ClientError
 from botocore.session import Session
 from msgspec.json import decode as decode_json
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
 from api.core.events.senders import Destination
 from api.protocols.rest.replication_schema import BucketReplication
 from api.steward.replication.examination import probe_target_features
@@ -30,6 +28,8 @@ from tests.api.whole_cluster import ACCESS, SECRET
 from tests.clients import other_stores
 from tests.polling import until
 from tests.seeded import random_bytes
+from trilith._client.http import HttpClient, decode
+from trilith._client.settings import ConnectionSettings
 
 TABLE = """
 change          trilith minio      garage     seaweedfs  gcs        r2         b2         ceph
@@ -203,7 +203,7 @@ async def settle(near):
 async def causes(near):
     """What the status says of each bucket, in the words of the table."""
     async with served(near.cluster, operator=True) as operator:
-        with Client(operator) as client:
+        with HttpClient(operator) as client:
             status = await trio.to_thread.run_sync(lambda: decode(client.call("GET", "/status"), dict))
     found = {one["bucket"]: "=" for one in status["replication"] if not one["waiting"]}
     for finding in status["findings"]:

@@ -1,5 +1,5 @@
 // The form field that limits a rule or a job to a folder. Its value is an S3 prefix, which matches the folder's siblings
-// only if the user asks for that, as in cluster/folder_names.py.
+// only if the user asks for that, as in trilith/_protocol/folder_names.py.
 
 import { html, useState } from "../vendor/preact.js";
 

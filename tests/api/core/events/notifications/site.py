@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection
 from chaos.harness.webhook import Webhook
 from tests.api.cli.served import as_root
@@ -14,6 +13,7 @@ from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.polling import until
 from tests.steady import skipping_idle_time
+from trilith._client.settings import ConnectionSettings
 
 
 class Inbox(Webhook):

@@ -4,9 +4,9 @@ import re
 
 import trio
 
-from api.client.endpoint import ConnectionSettings
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.api.protocols.s3.signed_client import Client
+from trilith._client.settings import ConnectionSettings
 
 PATH = "/default?notification"
 CREATED, PUT = "s3:ObjectCreated:*", "s3:ObjectCreated:Put"

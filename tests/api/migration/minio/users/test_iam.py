@@ -11,7 +11,6 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, call_iam
 from api.core.access.external import decode_external_user
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN
@@ -23,6 +22,7 @@ from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET
 from tests.minio_volumes.importing import with_target
+from trilith._client.settings import ConnectionSettings
 
 LISTING = {"Effect": "Allow", "Action": "s3:List*", "Resource": "arn:aws:s3:::*"}
 ASSETS: dict[str, Any] = {

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from api.client.names import Name
 from api.core.data.coding import fragments
 from api.core.data.nodes import NodeState
 from api.operator.admin.check.lost import apply_deletion, plan_lost_object_deletion
@@ -18,6 +17,7 @@ from tests.api.operator.admin.check.printed import print_report
 from tests.api.operator.admin.local_admin import admin_of, check, compare, read_and_compare
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded
+from trilith._client.names import Name
 
 
 def printed(report, capsys):

@@ -8,7 +8,6 @@ from click.testing import CliRunner
 
 from api.cli.check import command
 from api.cli.main import main
-from api.client.names import Name
 from api.host.admin import check
 from api.operator.admin.check.verification import UnverifiedReplicas, VerificationTotals
 from cluster.errors import Refused, Unavailable
@@ -16,6 +15,7 @@ from tests.api.local_operations import running_operations
 from tests.api.operator.admin.check.printed import print_report
 from tests.api.operator.admin.local_admin import chunk_of, read_and_compare
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored
+from trilith._client.names import Name
 
 
 @pytest.mark.exhaustive

@@ -23,7 +23,7 @@ __version__ = "0.6.0"
 
 _HERE = Path(__file__).absolute().parent
 # Falls back to the source tree.
-_PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)
+_PACKAGES = str(_HERE / "lib" if (_HERE / "lib").is_dir() else _HERE.parent)
 
 _LOCAL_SETTINGS = """
 [timings]  # The only member has no rival in its election, so it need not wait.
@@ -139,7 +139,3 @@ def _add_packages_to_path() -> None:
     """Put Trilith's packages first on the import path of this process and of its child processes."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
-
-
-if __name__ == "__main__":
-    main()

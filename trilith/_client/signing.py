@@ -1,11 +1,11 @@
-"""Signs the requests of one client (`api.runtime.http.signatures`), and adapts to the server's clock."""
+"""Signs the requests of one client (`trilith._protocol.signatures`), and adapts to the server's clock."""
 
 import secrets
 import time
 from email.message import Message
 
-from api.client.endpoint import ConnectionSettings
-from api.runtime.http.signatures import SECRET_SUFFIX, SERVER_TIME, Content, RequestKey, SignedFields
+from trilith._client.settings import ConnectionSettings
+from trilith._protocol.signatures import SECRET_SUFFIX, SERVER_TIME, Content, RequestKey, SignedFields
 
 
 class Signer:

@@ -2,7 +2,7 @@
 
 from urllib.parse import quote
 
-from api.client.names import Name
+from trilith._client.names import Name
 
 
 def bucket_path(bucket: str) -> str:

@@ -10,7 +10,7 @@ import unicodedata
 from contextlib import suppress
 from pathlib import Path
 
-from cluster.errors import Refused
+from trilith._errors import Refused
 
 
 class NameCollisionGuard:

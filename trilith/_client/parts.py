@@ -13,14 +13,14 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from api.client.endpoint import ConnectionSettings
-from api.client.http import PIECE_BYTES, Client, Response, decode
-from api.client.names import Name
-from api.client.paths import part_path
-from api.client.progress import ProgressMeter
-from api.protocols.rest.schema import PartEntry
-from cluster.errors import Corrupt, Refused
-from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
+from trilith._client.http import PIECE_BYTES, HttpClient, Response, decode
+from trilith._client.names import Name
+from trilith._client.paths import part_path
+from trilith._client.progress import Meter
+from trilith._client.settings import ConnectionSettings
+from trilith._errors import Corrupt, Refused
+from trilith._protocol.limits import GIB, MIB, UPLOAD_PARTS_MAX
+from trilith._protocol.schema import PartEntry
 
 PART_BYTES = 16 * MIB
 """The default part size, which is two full chunks. After a crash, at most one part per thread is sent again."""
@@ -95,7 +95,7 @@ class PartUploader:
     valid after a failure.
     """
 
-    def __init__(self, access: ConnectionSettings, descriptor: int, upload: Upload, meter: ProgressMeter) -> None:
+    def __init__(self, access: ConnectionSettings, descriptor: int, upload: Upload, meter: Meter) -> None:
         self._access = access
         self._descriptor = descriptor
         self._upload = upload
@@ -103,7 +103,7 @@ class PartUploader:
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._waiting: Iterator[PartRange] = iter(())
-        self._clients: list[Client] = []
+        self._clients: list[HttpClient] = []
         self._failure: BaseException | None = None
         self.etags: dict[int, str] = {}
         self.resumed = 0
@@ -124,7 +124,7 @@ class PartUploader:
             raise self._failure
 
     def _run_worker(self) -> None:
-        with Client(self._access, attempts=ATTEMPTS, pause=self._pause) as client:
+        with HttpClient(self._access, attempts=ATTEMPTS, pause=self._pause) as client:
             with self._lock:
                 self._clients.append(client)
             try:
@@ -151,7 +151,7 @@ class PartUploader:
             for client in self._clients:
                 client.interrupt()
 
-    def _ensure_part_stored(self, client: Client, piece: PartRange) -> str:
+    def _ensure_part_stored(self, client: HttpClient, piece: PartRange) -> str:
         """Upload a part unless the server already has it, and return its ETag."""
         known = self._upload.existing_parts.get(piece.number)
         if known is not None and known.size == piece.size:
@@ -165,7 +165,7 @@ class PartUploader:
             reading.undo_progress()
         return self._upload_part(client, piece)
 
-    def _upload_part(self, client: Client, piece: PartRange) -> str:
+    def _upload_part(self, client: HttpClient, piece: PartRange) -> str:
         readings: list[_PartReader] = []
 
         def source() -> _PartReader:
@@ -210,7 +210,7 @@ class _UploadStopped(Exception):
 class _PartReader:
     """Reads the bytes of one part from the file, hashing them and reporting progress."""
 
-    def __init__(self, descriptor: int, piece: PartRange, meter: ProgressMeter, stopping: threading.Event) -> None:
+    def __init__(self, descriptor: int, piece: PartRange, meter: Meter, stopping: threading.Event) -> None:
         self._descriptor = descriptor
         self._at, self._stop = piece.offset, piece.offset + piece.size
         self._meter = meter

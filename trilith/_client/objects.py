@@ -18,20 +18,19 @@ from typing import Any, BinaryIO, cast
 
 lazy from awscrt.checksums import crc64nvme
 
-from api.client.http import ATTEMPTS, Client, Response, decode
-from api.client.name_collisions import name_collision_error
-from api.client.names import Name
-from api.client.paths import bucket_path, copy_headers, object_path, version_query
-from api.client.progress import ProgressMeter
-from api.runtime.http.content_check import CHECK_CONTENT
-from api.runtime.http.content_types import guess_content_type
-from cluster.disk import sync_file
-from cluster.errors import Corrupt, Refused, Unavailable
+from trilith._client.http import ATTEMPTS, HttpClient, Response, decode
+from trilith._client.name_collisions import name_collision_error
+from trilith._client.names import Name
+from trilith._client.paths import bucket_path, copy_headers, object_path, version_query
+from trilith._client.progress import Meter
+from trilith._errors import Corrupt, Refused, Unavailable
+from trilith._protocol.content_check import CHECK_CONTENT
+from trilith._protocol.content_types import guess_content_type
 
 _renaming = threading.Lock()
 
 
-def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, headers: dict[str, str]) -> dict[str, Any]:
+def put_file(client: HttpClient, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Upload a regular file in one request, using the size that it has when it is opened."""
     if file.is_dir():
         raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
@@ -52,9 +51,7 @@ def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, hea
         return _verify_upload(decode(response, dict[str, Any]), sources[0], target)
 
 
-def upload_standard_input(
-    client: Client, target: Name, meter: ProgressMeter, headers: dict[str, str]
-) -> dict[str, Any]:
+def upload_standard_input(client: HttpClient, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Upload standard input, whose length is unknown. The request is not retried."""
     client.calibrate_signer()
     meter.start(target.key, None)
@@ -75,7 +72,7 @@ def _verify_upload(stored: dict[str, Any], sent: _HashingProgressReader, target:
 class _HashingProgressReader:
     """An upload source that hashes the bytes read and reports them to a progress meter."""
 
-    def __init__(self, read: Callable[[int], bytes], meter: ProgressMeter) -> None:
+    def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
         self._read = read
         self._meter = meter
         self.sha256 = hashlib.sha256()
@@ -87,7 +84,7 @@ class _HashingProgressReader:
         return piece
 
 
-def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter, *, is_new: bool = False) -> int:
+def get_file(client: HttpClient, source: Name, file: Path, meter: Meter, *, is_new: bool = False) -> int:
     """Download an object to a temporary file, check and sync it, and rename it to `file`. Returns the size.
 
     Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced. With `is_new`,
@@ -108,7 +105,7 @@ def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter, *, 
             opened.flush()
             if sys.platform != "win32" and file.exists():
                 os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
-            sync_file(opened)
+            os.fsync(opened.fileno())
         with _renaming:
             if is_new and os.path.lexists(file):
                 raise name_collision_error(file)
@@ -120,14 +117,14 @@ def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter, *, 
     return size
 
 
-def download_to_standard_output(client: Client, source: Name, meter: ProgressMeter) -> int:
+def download_to_standard_output(client: HttpClient, source: Name, meter: Meter) -> int:
     """Download an object to standard output. A wrong checksum raises Corrupt only after the bytes were written."""
     size = _download(client, source, sys.stdout.buffer, meter)
     sys.stdout.buffer.flush()
     return size
 
 
-def _download_with_retries(client: Client, source: Name, sink: BinaryIO, meter: ProgressMeter) -> int:
+def _download_with_retries(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) -> int:
     """Download an object to `sink`, restarting from the beginning if the connection fails midway."""
     for attempt in range(1, ATTEMPTS):
         try:
@@ -142,7 +139,7 @@ def _download_with_retries(client: Client, source: Name, sink: BinaryIO, meter: 
     return _download(client, source, sink, meter)
 
 
-def _download(client: Client, source: Name, sink: BinaryIO, meter: ProgressMeter) -> int:
+def _download(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) -> int:
     response = client.call("GET", object_path(source), query=version_query(source))
     length = response.headers.get("Content-Length", "")
     meter.start(source.key, int(length) if length.isdigit() else None)
@@ -185,13 +182,13 @@ class _DownloadChecksum:
         return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"
 
 
-def copy(client: Client, source: Name, target: Name, headers: dict[str, str] | None = None) -> dict[str, Any]:
+def copy(client: HttpClient, source: Name, target: Name, headers: dict[str, str] | None = None) -> dict[str, Any]:
     """Copy an object inside the store, without transferring its bytes."""
     sent = copy_headers(source) | (headers or {})
     return decode(client.call("PUT", object_path(target), headers=sent), dict[str, Any])
 
 
-def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
+def remove(client: HttpClient, name: Name, *, bypass: bool = False) -> None:
     """Delete an object, or permanently delete a version. A missing object is not an error.
 
     `bypass` overrides a retention in GOVERNANCE mode.
@@ -199,7 +196,7 @@ def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
     client.call("DELETE", object_path(name), query=version_query(name) | ({"bypass": "true"} if bypass else {})).body()
 
 
-def is_missing(client: Client, name: Name) -> bool:
+def is_missing(client: HttpClient, name: Name) -> bool:
     """Return whether the object or version certainly does not exist. False if the user may not read it."""
     try:
         stat(client, name)
@@ -208,7 +205,7 @@ def is_missing(client: Client, name: Name) -> bool:
     return False
 
 
-def stat(client: Client, name: Name, *, checked: bool = False) -> dict[str, Any]:
+def stat(client: HttpClient, name: Name, *, checked: bool = False) -> dict[str, Any]:
     """Return an object's metadata, or the bucket's if the name has no key. With `checked`, the server also reports
     whether the object's data is unreadable."""
     if not name.key:

@@ -1,7 +1,7 @@
 """Uploads a large file in parts, and resumes an interrupted upload.
 
-The saved state of an upload (`api.client.resume_state`) describes the file. If the file has changed or the upload is
-gone, the upload starts from scratch. The object becomes visible when all parts are stored. The client completes the
+The saved state of an upload (`trilith._client.resume_state`) describes the file. If the file has changed or the upload
+is gone, the upload starts from scratch. The object becomes visible when all parts are stored. The client completes the
 upload with the ETags of the parts that it has verified, and checks the server's response against them.
 """
 
@@ -14,20 +14,27 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from api.client import objects, resume_state
-from api.client.encryption import without_customer_key
-from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, decode
-from api.client.listings import LIST_PAGE, iter_pages
-from api.client.names import Name
-from api.client.parts import ATTEMPTS, JOBS, PartUploader, Upload, choose_part_size, etag_of_parts, split_into_parts
-from api.client.paths import bucket_path, upload_path, uploads_path
-from api.client.progress import ProgressMeter
-from api.client.resume_state import ResumeFile, UploadState
-from api.protocols.rest.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
-from api.runtime.http.content_types import guess_content_type
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
-from cluster.limits import MIB
+from trilith._client import objects, resume_state
+from trilith._client.http import HttpClient, decode
+from trilith._client.listings import LIST_PAGE, iter_pages
+from trilith._client.names import Name
+from trilith._client.parts import (
+    ATTEMPTS,
+    JOBS,
+    PartUploader,
+    Upload,
+    choose_part_size,
+    etag_of_parts,
+    split_into_parts,
+)
+from trilith._client.paths import bucket_path, upload_path, uploads_path
+from trilith._client.progress import Meter
+from trilith._client.resume_state import ResumeFile, UploadState
+from trilith._client.settings import ConnectionSettings
+from trilith._errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
+from trilith._protocol.content_types import guess_content_type
+from trilith._protocol.limits import MIB
+from trilith._protocol.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
 
 LARGE_BYTES = 64 * MIB
 """The file size above which multipart upload is used.
@@ -53,10 +60,10 @@ class UploadOptions:
 
 def put_file(
     access: ConnectionSettings,
-    client: Client,
+    client: HttpClient,
     file: Path,
     target: Name,
-    meter: ProgressMeter,
+    meter: Meter,
     headers: dict[str, str],
     options: UploadOptions,
     notify: Callable[[str], None],
@@ -72,7 +79,7 @@ def put_file(
 
 
 def _is_stored_object_unreadable(access: ConnectionSettings, target: Name) -> bool:
-    with Client(access) as client, contextlib.suppress(Refused):  # the user may be allowed to write but not to read
+    with HttpClient(access) as client, contextlib.suppress(Refused):  # the user may be allowed to write but not to read
         return "unreadable" in objects.stat(client, target, checked=True)
     return False
 
@@ -81,21 +88,21 @@ def upload_file_in_parts(
     access: ConnectionSettings,
     file: Path,
     target: Name,
-    meter: ProgressMeter,
+    meter: Meter,
     headers: dict[str, str],
     options: UploadOptions,
     notify: Callable[[str], None],
 ) -> dict[str, Any]:
     """Upload a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
-    Raises Refused (FileChanged, QuotaExceeded) and the errors of `Client.call`, after calling `notify` with advice for
-    the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming is
-    off, or if a quota is full, because its parts would keep the quota full.
+    Raises Refused (FileChanged, QuotaExceeded) and the errors of `HttpClient.call`, after calling `notify` with advice
+    for the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming
+    is off, or if a quota is full, because its parts would keep the quota full.
     """
     with (
         file.open("rb") as opened,
         _try_open_resume_file(access.endpoint, target, file, notify) as resume_file,
-        Client(access, attempts=ATTEMPTS) as client,
+        HttpClient(access, attempts=ATTEMPTS) as client,
     ):
         resumes = options.resume and resume_file is not None
         info = os.fstat(opened.fileno())
@@ -105,7 +112,7 @@ def upload_file_in_parts(
             bucket=target.bucket,
             key=target.key,
             file=os.fsencode(os.path.realpath(file)).decode(errors="replace"),
-            headers=described | without_customer_key(client.encryption) | client.storage_class,
+            headers=described | _without_customer_key(client.encryption) | client.storage_class,
             size=info.st_size,
             mtime_ns=info.st_mtime_ns,
             upload_id="",
@@ -152,7 +159,7 @@ def _try_open_resume_file(
 
 
 def _find_resumable_upload(
-    client: Client, resume_file: ResumeFile, target: Name, now: UploadState, options: UploadOptions
+    client: HttpClient, resume_file: ResumeFile, target: Name, now: UploadState, options: UploadOptions
 ) -> Upload | None:
     """Return the interrupted upload if it still exists and the file is unchanged. Otherwise abort it and return
     None."""
@@ -171,7 +178,7 @@ def _find_resumable_upload(
     return None
 
 
-def _list_parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
+def _list_parts(client: HttpClient, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
     """Return the parts that the server has for an upload, by number, or None if the upload is gone."""
     query = {"key": target.key, "limit": str(LIST_PAGE)}
     with suppress_refused(*_UPLOAD_GONE_CODES):
@@ -180,7 +187,7 @@ def _list_parts(client: Client, target: Name, upload_id: str) -> dict[int, PartE
     return None
 
 
-def _require_file_fits_quotas(client: Client, target: Name, size: int) -> None:
+def _require_file_fits_quotas(client: HttpClient, target: Name, size: int) -> None:
     """Check that the file fits within all quotas. Raises Refused (QuotaExceeded) otherwise."""
     try:
         quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
@@ -193,12 +200,12 @@ def _require_file_fits_quotas(client: Client, target: Name, size: int) -> None:
             raise Refused("QuotaExceeded", message)
 
 
-def _begin_upload(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
+def _begin_upload(client: HttpClient, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
     response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
     return Upload(target, decode(response, UploadEntry).upload_id, part_bytes, {})
 
 
-def _complete_upload(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
+def _complete_upload(client: HttpClient, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
     parts = [{"number": number, "etag": etags[number]} for number in sorted(etags)]
     body = msgspec.json.encode({"parts": parts})
     path = upload_path(upload.target.bucket, upload.upload_id)
@@ -218,12 +225,17 @@ def _refuse_changed_file(file: Path, opened: BinaryIO, before: os.stat_result) -
         raise Refused("FileChanged", f"{file} changed while it was being uploaded")
 
 
+def _without_customer_key(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers without the SSE-C key, so that they can be stored. The key's MD5 still identifies the key."""
+    return {name: value for name, value in headers.items() if not name.endswith("-customer-key")}
+
+
 def _error_prevents_resume(error: BaseException) -> bool:
     return isinstance(error, Refused) and error.code in ("FileChanged", "QuotaExceeded")
 
 
 def _abandon_upload(
-    client: Client, resume_file: ResumeFile | None, upload: Upload, notify: Callable[[str], None]
+    client: HttpClient, resume_file: ResumeFile | None, upload: Upload, notify: Callable[[str], None]
 ) -> None:
     if resume_file is not None:
         resume_file.clear()
@@ -234,7 +246,7 @@ def _abandon_upload(
         notify(f"the upload {upload.upload_id} could not be aborted: {error.message}")
 
 
-def abort_upload(client: Client, target: Name, upload_id: str) -> bool:
+def abort_upload(client: HttpClient, target: Name, upload_id: str) -> bool:
     """Abort a multipart upload. Returns False if it did not exist."""
     try:
         client.call("DELETE", upload_path(target.bucket, upload_id), query={"key": target.key}).body()

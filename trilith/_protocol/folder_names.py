@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
-from cluster.errors import Refused
+from trilith._errors import Refused
 
 PARTIAL_NAME_OPTION = "--partial-name"
 

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from api.protocols.rest.schema import ObjectEntry
+from trilith._protocol.schema import ObjectEntry
 
 type Count = Annotated[int, msgspec.Meta(ge=1, le=2**40)]
 

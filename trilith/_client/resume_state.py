@@ -15,9 +15,9 @@ from typing import Annotated
 
 import msgspec
 
-from api.client.names import Name
-from cluster.disk import lock_file, sync_file
-from cluster.errors import UNDECODABLE, Refused
+from trilith._client.names import Name
+from trilith._errors import UNDECODABLE, Refused
+from trilith._file_lock import lock_file
 
 _BYTES_MAX = 1 << 20
 
@@ -57,7 +57,7 @@ class ResumeFile:
         self.clear()
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         os.write(self._descriptor, msgspec.json.encode(state))
-        sync_file(self._descriptor)
+        os.fsync(self._descriptor)
 
     def clear(self) -> None:
         """Remove the saved state of the upload."""

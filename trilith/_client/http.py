@@ -2,7 +2,7 @@
 
 Each error response becomes Refused, Unavailable, OutcomeUnknown or Corrupt. Unavailable and OutcomeUnknown are retried
 if the call is repeatable. All attempts of a write carry the same Idempotency-Key. The cluster keeps that key in its
-metadata, so a retry may go to another host (`api.client.failover`).
+metadata, so a retry may go to another host (`trilith._client.failover`).
 
 Once an attempt of a write may have taken effect, a later Unavailable is raised as OutcomeUnknown. The same applies to a
 later refusal with status 404, 409 or 412, because the earlier attempt may have caused it.
@@ -28,17 +28,17 @@ lazy from html import unescape
 import msgspec
 lazy from cryptography.x509 import load_der_x509_certificate
 
-from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
-from api.client.failover import Server, connect_to_first_available_server, record_failure, set_send_timeout
-from api.client.signing import Signer
-from api.protocols.rest.schema import ErrorBody
-from api.runtime.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
-from api.runtime.outbound.retry_after import retry_after_s
-from cluster.backoff import Backoff
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
-from cluster.outside_proxy import Proxy
-from cluster.outside_tls import outbound_tls_context
-from cluster.ports import is_loopback
+from trilith._addresses import is_loopback
+from trilith._backoff import Backoff
+from trilith._client.failover import Server, connect_to_first_available_server, record_failure, set_send_timeout
+from trilith._client.settings import ConnectionSettings
+from trilith._client.signing import Signer
+from trilith._errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
+from trilith._protocol.retry_after import retry_after_s
+from trilith._protocol.schema import ErrorBody
+from trilith._protocol.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
+from trilith._proxy import Proxy
+from trilith._tls import verifying_tls_context
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
@@ -119,7 +119,7 @@ class Response:
             return b""
 
 
-class Client:
+class HttpClient:
     """An HTTP client for one cluster. `endpoint` is the URL of the last connection. Only `interrupt` is thread-safe."""
 
     retry_after_s_max = _BACKOFF.longest_s
@@ -335,7 +335,7 @@ class Client:
                 connection.putheader(name, value)
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
-            way_out = f"; {advice_for_unresponsive_cluster(folder)}" if (folder := self._access.directory) else ""
+            way_out = f"; {advise()}" if (advise := self._access.advice_if_unreachable) else ""
             through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
             message = f"{', '.join(self._access.endpoints)} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error
@@ -382,11 +382,14 @@ class Client:
         if self._access.certificate is not None:
             return unverified_tls_context()
         try:
-            return outbound_tls_context(self._access.ca_file)
+            return verifying_tls_context(self._access.ca_file, self._additional_ca_files())
         except OSError as error:
             raise Refused(
                 "BadAuthorities", f"the CA certificates in {self._access.ca_file!r} cannot be used: {error}"
             ) from error
+
+    def _additional_ca_files(self) -> list[str]:
+        return []
 
     def error_from_response(self, method: str, target: str, response: Response) -> TrilithError:
         """Convert an error response to an exception. A body in none of Trilith's formats comes from a proxy or other

@@ -1,0 +1,1 @@
+"""What the server and the client must agree on: JSON types, signatures, headers and limits."""
