@@ -14,7 +14,7 @@ import trio
 
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
-from cluster.limits import DRIVE_GIVE_UP_S, DRIVE_WAIT_S, MIB
+from cluster.limits import CHUNK_BYTES, DRIVE_GIVE_UP_S, DRIVE_WAIT_S, MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
 from cluster.volumes import volume_of_folder
 from trilith._backoff import Backoff
@@ -33,8 +33,9 @@ CONTINUE_FAILURES_MAX = 3
 mirror."""
 
 FULL_RETRY_S = 20.0
-"""The longest wait before writing a metadata mirror is retried on a full drive, which may get free space at any time.
-After a slow attempt, the limit is ten times that attempt's duration, if that is longer."""
+"""The longest wait before writing a metadata mirror is retried on a full drive. After a slow attempt, the limit is ten
+times that attempt's duration, if that is longer. An append is retried as soon as a scan finds more free space. The
+timer is for a quota, which a scan does not see."""
 
 
 class MirrorDriveScan(NamedTuple):
@@ -58,6 +59,9 @@ class MirrorDrive:
         self.failures = 0
         self.is_full = False
         """Whether the last failure was for lack of space."""
+        self.awaits_space = False
+        """Whether an append failed for lack of space, and no scan has found more space since."""
+        self._free_bytes_when_full = 0
         self._is_broken = False  # whether the last failure was that of the drive itself, and not that of a mirror on it
         self._cluster_id = cluster_id
         self._retry_at = -math.inf
@@ -89,13 +93,16 @@ class MirrorDrive:
             self._is_broken = error.errno not in (None, errno.ENOENT)
         else:
             self._is_broken = isinstance(error, Unavailable) and error.code in ("DriveHangs", "NoDisk")
+        self.awaits_space = self.is_full and not wasted_s
+        # The scan before a first failure is old, but each retry follows a new scan.
+        self._free_bytes_when_full = self.last_scan.free_bytes if self.last_scan and self.failures > 1 else 0
         if self.is_full:
             wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
         self._retry_at = trio.current_time() + max(wait_s, wasted_s)
 
     def end_backoff(self) -> None:
-        """Allow the next attempt now, because the drive has just accepted a write."""
-        self._retry_at = -math.inf
+        """Allow the next attempt now, because the drive has just accepted a write or has more free space."""
+        self._retry_at, self.awaits_space = -math.inf, False
 
     async def rescan(self) -> None:
         def read() -> tuple[Path, str, str, MirrorDriveScan]:
@@ -105,7 +112,11 @@ class MirrorDrive:
         try:
             self.resolved, self.device, self.disk_id, self.last_scan = await self.run_in_thread(read)
         except (OSError, Unavailable) as error:
-            self.last_scan, self.problem = None, error_message(error)
+            self.last_scan, self.problem, self.awaits_space = None, error_message(error), False
+        else:
+            has_more_space = self.last_scan.free_bytes >= self._free_bytes_when_full + CHUNK_BYTES
+            if self.awaits_space and (has_more_space or self.is_usable):
+                self.end_backoff()
 
     async def run_in_thread[*A, T](self, access: Callable[[*A], T], *arguments: *A, extra_s: float = 0.0) -> T:
         """Run `access` in a thread, after checking that the folder is a disk of this cluster.

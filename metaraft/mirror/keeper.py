@@ -395,9 +395,10 @@ class MirrorKeeper:
                 self._active.record_drive_failure(drive, error)
                 self._host.unread.discard(drive)
             self._on_change()
-            with trio.move_on_after(
-                IDLE_CHECK_INTERVAL_S if is_idle() and self._host.is_members_own_drive(drive) else DRIVE_SCAN_INTERVAL_S
-            ):
+            is_quiet = is_idle() and self._host.is_members_own_drive(drive)
+            pause_s = IDLE_CHECK_INTERVAL_S if is_quiet else DRIVE_SCAN_INTERVAL_S
+            # Clients write again as soon as there is space, so the mirror must continue within its usual lag.
+            with trio.move_on_after(INTERVAL_S if drive.awaits_space else pause_s):
                 await changed.wait()
             while is_avoiding_drive_access() and drive.is_usable and not self._active.problem and not changed.is_set():
                 await sleep_while_idle(1)  # a process that is asleep need not be idle

@@ -274,7 +274,7 @@ def _lost_change_warnings(findings: RecoveryFindings) -> Iterator[str]:
         else:
             yield "The mirror ends with a clean stop, but the mirror of a follower can lack the last second of changes."
     elif "mirror" in kinds:
-        yield "A mirror can lack the last second of changes before a crash, or more if its drive failed or was full."
+        yield "A mirror can lack the changes of the last second before a crash, or more if its drive had failed."
     if voters := findings.voters:
         yield from (
             f"{other_cluster_advice(host)}." for host in sorted({voters.hosts[name] for name in voters.foreign})

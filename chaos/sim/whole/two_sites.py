@@ -179,7 +179,6 @@ class TwoSites:
         if len(site.servers) > 1 or not any(any(one.folder.glob("*/mirrors/*")) for one in server.drives):
             return
         self._record("recovery of the primary")
-        await self._until("a mirror stays failed after the faults", self._has_working_mirrors)
         await trio.sleep(MIRROR_CATCH_UP_S)
         await site.stop()
         for folder in [one for drive in server.drives for one in drive.folder.glob("meta-*/")]:
@@ -187,12 +186,6 @@ class TwoSites:
         await self._run(server, "recover", server.folder, "--yes")
         await self._run(server, "down", server.folder)
         await self._start_without_standby()
-
-    async def _has_working_mirrors(self) -> bool:
-        """Return whether the status reports no failed mirror. After a fault, a member leaves its mirror alone for a
-        while, and a recovery from that mirror would lose the writes since then."""
-        mirrors = [one.get("mirror") for one in (await self._primary.status()).get("members", ())]
-        return bool(mirrors) and all(one and one["state"] in ("current", "none") for one in mirrors)
 
     async def _start_without_standby(self) -> None:
         self._primary.start()

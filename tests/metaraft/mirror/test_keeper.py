@@ -257,6 +257,20 @@ async def test_a_full_drive_refuses_no_change_of_a_disk_and_its_mirror_continues
         assert await host.mirrored() == mirror
 
 
+async def test_a_mirror_continues_without_a_backoff_when_its_drive_has_space_again(drives, monkeypatch):
+    monkeypatch.setattr(drive, "BACKOFF", Backoff(3600.0, 3600.0))
+    monkeypatch.setattr(drive, "FULL_RETRY_S", 3600.0)
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        with monkeypatch.context() as full:
+            full.setattr(drive, "MirrorDriveScan", lambda _, folders, scan=drive.MirrorDriveScan: scan(0, folders))
+            drives.faults["chunk-1"] = OSError(errno.ENOSPC, "No space left on device")
+            await host.change()
+            await host.status(lambda one: one.state == "failed")
+            drives.heal()
+        assert await host.mirrored() == mirror
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["base", "entries"])
 async def test_a_hanging_drive_holds_back_one_request_but_no_log_and_no_stop(file, drives, monkeypatch):
