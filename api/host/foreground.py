@@ -424,7 +424,11 @@ def ready_message(
     """Return the message that is printed when the host is ready: its endpoints, its files, and example commands."""
     where = "" if (named := enclosing_minio_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
     command = _shortest_path_form(trilith_executable())
-    first = "" if has_bucket else f"\n  {command} bucket add default{where}"
+    examples = (
+        (f"date | {command} put - default/hello.txt", f"{command} ls default", f"{command} get default/hello.txt -")
+        if has_bucket
+        else (f"{command} status", f"{command} ls")
+    )
     keys = f"{command} key show-root{where}" if is_wrapped else folder / "credentials.json"
     return f"""Trilith is ready.
   objects   {objects}
@@ -432,10 +436,7 @@ def ready_message(
   console   {operator_url}/console/
   keys      {keys}
   logs      {logs}
-Try:{first}
-  date | {command} put - default/hello.txt{where}
-  {command} ls default{where}
-  {command} get default/hello.txt -{where}"""
+Try:{"".join(f"\n  {example}{where}" for example in examples)}"""
 
 
 def _shortest_path_form(path: str) -> str:

@@ -241,6 +241,14 @@ def test_a_growth_that_cannot_continue_is_cancelled(step):
         assert_has(site, objects)
 
 
+def test_a_growth_is_announced_once():
+    site, _ = start(1)
+    restart_with(site, site.servers[0].drives + [site.new_drive(name) for name in "bcd"])
+    wait(lambda: node_counts(site) == [3, 4])
+    site.wait_ok()
+    assert site.servers[0].running.said.count("is growing to 4 drives") == 1
+
+
 def test_a_growth_keeps_its_start_time_and_warns_from_its_first_status():
     site, _ = start(1)
     restart_with(site, site.servers[0].drives + [site.new_drive(name) for name in "bcd"])

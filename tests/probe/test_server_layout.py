@@ -289,6 +289,13 @@ def restore_onto(site, gib):
     site.run("resume", "--yes")
 
 
+def test_a_healthy_status_has_a_few_lines():
+    start(site := new_nas(a=80, b=80, c=80, d=80))
+    site.wait_ok()
+    titles = re.findall(r"^\w+", site.run("status").stdout, re.MULTILINE)
+    assert titles == ["cluster", "advice", "up", "backup", "usable", "layout"]  # the advice is to set a master key
+
+
 def test_a_restore_keeps_a_chosen_default_that_looks_like_an_automatic_one():
     start(site := new_nas(a=80, b=80, c=80, d=80))
     site.run("settings", "set", "coded=2+2")

@@ -197,6 +197,19 @@ def lose_server(site, drives, *commands):
     return body, folder, restore
 
 
+@repairs("codings", "waiting to be rewritten", "resume")
+def test_a_coded_server_is_restored_onto_one_drive(site):
+    _, folder, (*_, key) = lose_server(site, 4)
+    server = site.servers[0]
+    del server.drives[1:], server.command[2:5]
+    site.run("backup", "restore", folder, "--server", server.drives[0].folder, "--cluster-key-file", key)
+    site.launch(server)
+    shown = wait(lambda: str(site.status().get("findings")), lambda found: "waiting to be rewritten" in found)
+    assert "disk add" not in shown
+    assert "bucket add" not in server.running.said
+    site.follow("--yes")
+
+
 def check_server(site, body, drives):
     site.wait_ok()
     assert site.http.s3("GET", "/files/k").body == body

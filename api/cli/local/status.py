@@ -42,6 +42,9 @@ from trilith._client.http import HttpClient, decode
 
 WATCH_INTERVAL_S = 2.0
 
+_ROUTINE = ("repair", "scrub")
+"""The backlogs that only --all shows. Repair has its own section, and a scrub is always running."""
+
 
 @click.command()
 @click.argument("directory", required=False)
@@ -146,7 +149,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         "advice:": [line for one in findings if one.severity == "advice" for line in _format_status_finding(one)],
         "repair:": [*_repair_progress_lines(facts.repair)] if facts.repair else [],
         "backlogs:": [
-            _format_work_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")
+            _format_work_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work not in _ROUTINE)
         ],
         "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
         "workers:": [_format_worker_status(one) for one in facts.workers if in_full],
@@ -157,20 +160,17 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     nodes = _node_status_lines(facts, stopped, in_full=in_full)
     for line in (
         *nodes,
-        *_metadata_verification_lines(facts),
         *_backup_status_lines(facts),
         *_standby_status_lines(facts),
-        *_capacity_and_fault_tolerance_lines(facts),
+        *_space_lines(facts, in_full=in_full),
+        *_fault_tolerance_lines(facts),
         *critical_host_warning_lines(facts),
+        *(_detail_lines(facts) if in_full else ()),
     ):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
         click.echo("processes of this host:")
         _print_processes(local)
-    if not in_full:
-        count = sum(one.severity == "fact" for one in findings)
-        more = f", and {plural(count, 'fact that needs', 'facts that need')} no action" if count else ""
-        click.echo(f"--all shows every process and worker{more}")
 
 
 def _collect_status_findings(facts: StatusFacts) -> list[Finding]:
@@ -224,9 +224,12 @@ def _node_status_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) 
             yield f"  {service.name:<10} {service.state:<10}{share}{host}".rstrip()
 
 
-def _metadata_verification_lines(facts: StatusFacts) -> Iterator[str]:
-    """Yield a line with the time of the last metadata verification. The oldest time among the running members is
-    used."""
+def _detail_lines(facts: StatusFacts) -> Iterator[str]:
+    """Yield the growth, the storage classes, and the oldest verification of the metadata among the running members."""
+    if facts.growth is not None:
+        yield from _storage_growth_lines(facts.growth)
+    if len(facts.classes) > 1:
+        yield from format_class_table(facts.classes)
     if times_ms := [one.walked_ms for one in facts.members if one.up]:
         local_time = f"{datetime.fromtimestamp(min(times_ms) / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}"
         yield (
@@ -265,30 +268,29 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
         yield "backup: no full backup; `trilith backup add FOLDER --every 1d` makes one each day"
 
 
-def _capacity_and_fault_tolerance_lines(facts: StatusFacts) -> Iterator[str]:
-    """Yield lines about the capacity of the disks, and about the failures that the cluster's layout can survive."""
-    if facts.capacity is not None and facts.capacity.file_systems:
-        yield describe_space(facts.capacity)
+def _space_lines(facts: StatusFacts, *, in_full: bool) -> Iterator[str]:
+    """Yield the size of the objects that still fit. The disks' free space is shown if that is unknown, or in full."""
+    usable = []
     if facts.usable_bytes is not None:
-        copies = plural(facts.copies, "copy", "copies")
-        yield f"usable: about {human_bytes(facts.usable_bytes)} for new objects with {copies}"
+        usable.append(f"{human_bytes(facts.usable_bytes)} with {plural(facts.copies, 'copy', 'copies')}")
     for one in facts.codings:
         if one.usable_bytes is not None:
-            space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
-            if one.usable_bytes < (facts.usable_bytes or 0) and one.k + one.m > facts.copies:
-                space += f", but need free space on {one.k + one.m} disks at the same time"
-            yield (
-                f"usable: about {human_bytes(one.usable_bytes)} for new objects erasure-coded {one.k}+{one.m}, {space}"
-            )
-    if facts.growth is not None:
-        yield from _storage_growth_lines(facts.growth)
-    if len(facts.classes) > 1:
-        yield from format_class_table(facts.classes)
+            is_limited = one.usable_bytes < (facts.usable_bytes or 0) and one.k + one.m > facts.copies
+            reason = f", which needs free space on {one.k + one.m} disks at the same time" * is_limited
+            usable.append(f"{human_bytes(one.usable_bytes)} with erasure coding {one.k}+{one.m}{reason}")
+    if facts.capacity is not None and facts.capacity.file_systems and (in_full or not usable):
+        yield describe_space(facts.capacity)
+    if usable:
+        yield f"usable: about {'; '.join(usable)}"
+
+
+def _fault_tolerance_lines(facts: StatusFacts) -> Iterator[str]:
+    """Yield lines about the failures that the cluster's layout can survive."""
     if facts.protection is not None:
         is_intact = facts.hosts and all(host.state == "up" for host in facts.hosts) and not facts.under_replicated
         holds = facts.state == "ok" or (is_intact and not facts.crowded)
-        yield "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
-        yield from (f"  {line}" for line in facts.protection.summary)
+        title = "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
+        yield title + (" " if holds else "\n  ") + "\n  ".join(facts.protection.summary)
 
 
 def _storage_growth_lines(growth: GrowthFacts) -> Iterator[str]:

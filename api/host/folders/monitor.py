@@ -352,9 +352,12 @@ class FolderMonitor:
                 if findings:
                     (run / f"{FINDINGS_FILE}.new").write_bytes(msgspec.json.encode(findings))
                     (run / f"{FINDINGS_FILE}.new").replace(run / FINDINGS_FILE)
-            for one in (one for one in findings if one not in shown):
-                with suppress(OSError):  # the terminal may have been closed
-                    print_message(self._folders.describe_finding(one))
+            # A finding also changes in fields that are not printed, such as its nodes during a growth.
+            printed = set(map(self._folders.describe_finding, shown))
+            for line in dict.fromkeys(map(self._folders.describe_finding, findings)):
+                if line not in printed:
+                    with suppress(OSError):  # the terminal may have been closed
+                        print_message(line)
 
     # ---- failed drives
 

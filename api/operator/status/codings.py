@@ -64,9 +64,13 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         used.setdefault(default, [])
     for scheme, names in used.items():
         if reason := unsupported_coding_reason(scheme, space.disks):
-            buckets = f"{plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"
-            text = f"too few disks for {buckets if names else 'objects that are waiting to be rewritten'}: {reason}"
-            report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
+            node = next(iter(layout.leaving), "")
+            if names:
+                text = f"too few disks for {plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"
+                report.add("degraded", f"{text}: {reason}", "disk", "add", "NEW_FOLDER", node=node)
+            else:  # the rewrite gives the objects their bucket's scheme, which needs no further disk
+                text = f"too few disks for objects that are waiting to be rewritten: {reason}"
+                report.add("degraded", text, *("resume",) * space.paused, node=node, progress=not space.paused)
         usable = (
             usable_erasure_coded_bytes(space.disks, survey.writable_statuses, scheme, limits)
             if names or scheme == default

@@ -1,12 +1,11 @@
 """What `trilith status` says about erasure-coded buckets."""
 
 import time
-from itertools import islice
 from unittest.mock import MagicMock
 
 import pytest
 
-from api.cli.local.status import _capacity_and_fault_tolerance_lines
+from api.cli.local.status import _space_lines
 from api.operator.schema import CodingFacts
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import ConvertChunks
@@ -21,9 +20,7 @@ from tests.seeded import random_bytes
 async def test_the_status_shows_free_space_protection_and_what_cannot_be_read():
     async with watched() as seen:
         await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
-        await seen.shows(
-            "ok", 0, "for new objects erasure-coded 2+1, which take 1.5 times their size", "the loss of any one disk"
-        )
+        await seen.shows("ok", 0, " with erasure coding 2+1\nlayout: ", "the loss of any one disk")
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
         assert "survive" not in await seen.shows(
             "degraded", 0, "too few disks for 1 bucket with erasure coding (default): 2+1 needs"
@@ -59,17 +56,18 @@ async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():
             "objects that still have erasure coding 2+1 survive",
             "previous protection until they are rewritten: default",
         )
-        assert "for new objects erasure-coded" not in await seen.shows("ok", 0, *texts)
+        assert "iB with erasure coding" not in await seen.shows("ok", 0, *texts)
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
-        await seen.shows("degraded", 0, "too few disks for objects that are waiting to be rewritten: 2+1 needs")
+        waiting = "too few disks for objects that are waiting to be rewritten: 2+1 needs"
+        assert "disk add" not in await seen.shows("degraded", 0, waiting)
 
 
 @pytest.mark.parametrize("coded_bytes", [900, 1100])
 def test_less_free_space_for_coded_objects_than_for_copies_is_explained(coded_bytes):
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
-    facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
-    _, line = islice(_capacity_and_fault_tolerance_lines(facts), 2)
-    assert line.endswith("but need free space on 4 disks at the same time") == (coded_bytes < 1000)
+    facts = MagicMock(capacity=None, usable_bytes=1000, copies=3, codings=codings)
+    (line,) = _space_lines(facts, in_full=False)
+    assert line.endswith("which needs free space on 4 disks at the same time") == (coded_bytes < 1000)
 
 
 @pytest.mark.simulated

@@ -45,5 +45,10 @@ async def test_the_status_continues_the_samples_of_an_earlier_process():
         (run / "api-1.growth.json").write_bytes(msgspec.json.encode([earlier]))
         await w.cluster.apps.status.poll()
         await w.shows(
-            "ok", 0, "the drives will be full in about", "a day in the last day", "default: 9.8 KiB of objects"
+            "ok",
+            0,
+            "the drives will be full in about",
+            "a day in the last day",
+            "default: 9.8 KiB of objects",
+            in_full=True,
         )

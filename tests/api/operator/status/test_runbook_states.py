@@ -47,7 +47,7 @@ def test_each_scenario_has_its_section() -> None:
 @state("A disk is lost")
 async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(4) as w:
-        await w.shows("ok", 0, "one drive: no protection against its loss", "on 1 file system\nusable: about ")
+        await w.shows("ok", 0, "one drive: no protection against its loss", "\nusable: about ")
         await w.cluster.stop("chunk-2")
         at_risk = "Clients are served, but data is at risk: another failure can lose objects"  # there is only one drive
         one_finding = f"  chunk-2 is down. {at_risk}\n    - 4 chunks have too few"
@@ -89,7 +89,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
 async def _(monkeypatch: pytest.MonkeyPatch) -> None:
     spread(monkeypatch, {})
     async with watched(2, members=3) as w:
-        await w.shows("ok", 0, "layout:\n  survives the loss of any one of three hosts\n")
+        await w.shows("ok", 0, "layout: survives the loss of any one of three hosts\n")
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)
         texts = (

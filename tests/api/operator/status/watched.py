@@ -41,10 +41,11 @@ class Watched:
         done = await as_root("--endpoint", self.endpoint)(*command, code=None)
         return done.exit_code, done.stdout
 
-    async def shows(self, state: str, code: int, *texts: str) -> str:
+    async def shows(self, state: str, code: int, *texts: str, in_full: bool = False) -> str:
         """Wait for a state with these texts, check the exit codes, and return the output."""
         found, output = await until(
-            self.status, lambda shown: f"  {state}  leader " in shown[1] and all(text in shown[1] for text in texts)
+            lambda: self.status(*["--all"] * in_full),
+            lambda shown: f"  {state}  leader " in shown[1] and all(text in shown[1] for text in texts),
         )
         assert found == code, output
         assert (await self.status("--strict"))[0] == (0 if state == "ok" else 8), output
