@@ -139,6 +139,9 @@ def remove(name: str, force: bool, yes: bool, cluster: SelectedCluster, as_json:
     """Remove a standby, and revoke its credential.
 
     The standby keeps the data and the keys that it has.
+
+    With --force, the command also lifts the fence of a standby that was lost during its promotion. If that standby
+    still runs as a primary, both sites then accept writes.
     """
     operator, role = cluster.operator(), ""
     with suppress(TrilithError):  # a revocation must not depend on the status, or on the permission to read it

@@ -1,4 +1,4 @@
-"""docs/import.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
+"""docs/move/import-export.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""MinIO, then Trilith with changes of every kind, then MinIO again by `trilith export s3` (docs/export.md)."""
+"""MinIO, then Trilith with changes of every kind, then MinIO again by `trilith export s3` (docs/move/minio.md)."""
 
 import hashlib
 import json

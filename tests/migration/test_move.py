@@ -1,4 +1,4 @@
-"""`TRILITH_TAKEOVER=move` on drives that a real MinIO has filled (docs/migration.md)."""
+"""`TRILITH_TAKEOVER=move` on drives that a real MinIO has filled (docs/move/minio.md)."""
 
 import os
 import shutil

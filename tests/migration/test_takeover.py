@@ -1,4 +1,4 @@
-"""A real MinIO is filled, stopped and replaced by `trilith server` (docs/migration.md)."""
+"""A real MinIO is filled, stopped and replaced by `trilith server` (docs/move/minio.md)."""
 
 import re
 import shutil

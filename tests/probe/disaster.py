@@ -1,4 +1,4 @@
-"""Hosts with drives and HTTPS, on which the commands of docs/recovery.md run as they are written."""
+"""Hosts with drives and HTTPS, on which the commands of docs/protect/recovery.md run as they are written."""
 
 import re
 import shlex
@@ -17,7 +17,7 @@ from tests.driver import IS_SEEDED, trilith, wait
 from tests.load import load_in_threads
 from tests.seeded import random_bytes
 
-PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
+PAGE = Path(__file__).parents[2] / "docs/protect/recovery.md"
 BUCKETS = ("plain", "coded", "secret", "locked", "kept")
 UP = "trilith up /srv/trilith --detach --disk /mnt/a --disk /mnt/b"
 

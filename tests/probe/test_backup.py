@@ -1,5 +1,5 @@
-"""The procedure of docs/restore.md: all members lose their disks, and a new cluster is restored from a snapshot, taken
-under load, and the old chunk disks.
+"""The procedure of docs/protect/backup.md: all members lose their disks, and a new cluster is restored from a snapshot,
+taken under load, and the old chunk disks.
 
 The old cluster uses TCP between its nodes, the new one Unix sockets, so that the commands are tested over both.
 """

@@ -1,5 +1,5 @@
-"""The disasters of docs/recovery.md, under writes, with the commands as the page has them and the program prints
-them."""
+"""The disasters of docs/protect/recovery.md, under writes, with the commands as the page has them and the program
+prints them."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The commands of docs/runbook.md work as written, each after the fault that it is for."""
+"""The commands of docs/run/troubleshooting.md work as written, each after the fault that it is for."""
 
 import re
 import shlex
@@ -16,13 +16,13 @@ from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
 
-PAGE = Path(__file__).parents[2] / "docs" / "runbook.md"
+DOCS = Path(__file__).parents[2] / "docs"
 BODIES = {f"/objects/{size}": Random(size).randbytes(size) for size in (5_000, 300_000, 9_000_000)}
 
 
-def commands(title: str) -> list[str]:
+def commands(title: str, page: str = "run/troubleshooting.md") -> list[str]:
     """The commands of a section, without those that only watch."""
-    section = PAGE.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    section = (DOCS / page).read_text().split(f"## {title}\n")[1].split("\n##")[0]
     blocks = re.findall(r"```\n(.*?)```", section, re.DOTALL)
     return [line for block in blocks for line in block.splitlines() if "--watch" not in line]
 
@@ -140,7 +140,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
         line = line.replace(secret.name, str(secret))
         run(here, re.sub(r"https://[^/]+", access.endpoint, line).replace("ACCESS_KEY", access.access_key))
 
-    wait, target, back = commands("Switch to the second site")
+    wait, target, back = commands("Switch to the second site", "protect/second-site.md")
     with LocalCluster(init_cluster(folder)) as first, LocalCluster(init_cluster(folder.parent / "b")) as second:
         for cluster in (first, second):
             run(cluster, "trilith bucket add photos")
@@ -161,7 +161,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
 
         first.up()
         run(second, f"trilith target set first --url s3+{first.access().endpoint}/photos")  # it has another free port
-        for line in commands("Switch back to the first site"):
+        for line in commands("Switch back to the first site", "protect/second-site.md"):
             run(second, line)
         run(first, "trilith replication verify photos --repair")  # sends the version that has lost to `during`
         run(first, wait)

@@ -37,10 +37,67 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
     [bucket.photos]
     versioning = true
     [user.app]
-    permissions = { photos = ["read", "write", "list"] }
+    rights = { photos = ["read", "write", "list"] }
     [key.app-key]
     user = "app"
     secret = { env = "APP_SECRET" }
+
+    A value replaces the entire setting. To remove a setting, set it to false, [], {} or "", and a limit or a duration
+    to "none". The command refuses to shorten a history or to keep fewer snapshots if that would lose data, and refuses
+    access = "private" if a policy or an ACL would keep the bucket public. Only `trilith lock clear` removes a default
+    retention.
+
+    A secret, a policy, a certificate, and a target's URL and login are a string, { env = "NAME" }, { file = "PATH" }
+    relative to FILE, or { stored = true } to keep the cluster's value. In a policy, ${account} is the root key's
+    account. A prefix is a folder and ends with a slash, unless its table has partial_name = true. Keys marked with *
+    cannot be changed later.
+
+    \b
+    [bucket.NAME], or [bucket."www.example.com"]
+      copies = 2, or coded = "4+2" or "auto"
+      versioning = true, false or "suspended"
+      lock = true, or { mode = "governance", days = 30 }, or with years
+      history = "7d", snapshots = [{ every = "1d", keep = 7 }]
+      quota = "500GiB", quota_objects, limit_requests, limit_bytes (per second)
+      encrypt = true or a key's name, encrypt_existing, bucket_key,
+        block_customer_keys
+      compress, compress_encrypted, compress_existing
+      access = "private", "public-read" or "authenticated-read", or policy
+      block_public = ["new-acls", "acls", "new-policies", "policies"]
+      ownership = "BucketOwnerEnforced", "BucketOwnerPreferred" or "ObjectWriter"
+      acl = { ann = ["READ"] }, also for "*", "*users", "*root" and "*logs"
+      website = true, or { index, error, rules, redirect_all }
+      cache_control, edge_responses, feed, requester_pays, archive_small, tags,
+        owner*, region*
+
+    \b
+    [[bucket.NAME.LIST]], where each rule can have an id
+      cors: origins, methods, headers, exposed, max_age_s
+      lifecycle: enabled, prefix, tags, larger_than, smaller_than, expire_days,
+        expire_date, expire_markers, noncurrent_days, keep_versions,
+        abort_uploads_days, and move or move_noncurrent, such as
+        [{ to = "GLACIER", days = 90 }]; move also takes a date
+      notification: target, events, prefix, suffix
+      replication: target, enabled, prefix, tags, storage_class, kms_key, and
+        existing, deletes and kms (default true); a later rule has priority
+      inventory: to = "BUCKET/PREFIX", enabled, schedule = "weekly", prefix,
+        versions, fields, encrypt
+
+    \b
+    [user.NAME]: rights, policies (names), inline (name = document), groups,
+      boundary, tags, the quota and limit keys of a bucket, account*, id*,
+      display_name*, email*, path*; account = NAME gives it its own account
+    [key.ACCESS_KEY]: user*, secret, active, expires, description, and rights
+      or policy to restrict the key
+    [group.NAME]: rights, policies, inline, path*
+    [role.NAME]: as a group, and trust, boundary, session, description, tags
+    [policy.NAME]: document, tags, description*, path*
+    [target.NAME]: url, format, login, password, signing_secret, ca, certificate,
+      allow, block_writes, region, bandwidth, addressing, session_token,
+      allow_loss
+
+    A group, role or policy of another account is named "ACCOUNT/NAME". A target gets no test event, and a signing
+    secret that the cluster generates is not printed.
     """
     apply_declaration_file(file, lambda: find_operator_port_settings(*cluster), plan=plan, as_json=as_json)
 

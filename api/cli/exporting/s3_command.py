@@ -87,6 +87,12 @@ def s3(
     Objects that are already identical are skipped.
 
     The target keeps whatever this cluster never had, and all its protections, unless an option says otherwise.
+
+    The key needs all permissions on the buckets. In Garage, these are `key allow --create-bucket` and `bucket allow
+    --read --write --owner`.
+
+    Exit codes: 0 the target has everything that this cluster has, and nothing else; 5 a store is unreachable; 8 the
+    stores differ. With --plan, 8 means that something would be left out or kept.
     """
     if (make_equal or make_users_equal or bypass) and not delete:
         raise click.UsageError("--make-equal, --make-users-equal and --bypass need --delete")

@@ -1,4 +1,4 @@
-"""`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
+"""`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/protect/backup.md)."""
 
 import shlex
 import sys

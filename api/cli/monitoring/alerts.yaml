@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The cluster does not accept writes. Start the members or chunk daemons that `trilith status` lists as down.
-          runbook_url: docs/runbook.md#the-quorum-is-lost
+          runbook_url: docs/run/troubleshooting.md#the-quorum-is-lost
       - alert: TrilithDegraded
         expr: >-
           max without (instance, severity) (trilith_findings{severity="degraded"}) > 0
@@ -38,7 +38,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. Run `trilith status` on its host to see the cause and how to start the process.
-          runbook_url: docs/troubleshooting.md#common-problems
+          runbook_url: docs/run/troubleshooting.md#requests-fail
       - alert: TrilithServiceDown
         expr: >-
           max without (instance) (trilith_service_up) == 0
@@ -47,14 +47,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.service }} is not running. Check its log on its host, and start it with `trilith process start`."
-          runbook_url: docs/runbook.md#an-api-process-or-a-steward-is-down
+          runbook_url: docs/run/troubleshooting.md#an-api-process-or-a-steward-is-down
       - alert: TrilithChunksLost
         expr: max without (instance) (trilith_lost_chunks) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} chunks have no replica. Mount the disks that stored them, or list the affected objects with `trilith check`."
-          runbook_url: docs/runbook.md#chunks-are-lost
+          runbook_url: docs/run/troubleshooting.md#chunks-are-lost
       - alert: TrilithMemberDown
         expr: >-
           max without (instance) (trilith_member_up) == 0
@@ -63,7 +63,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The metadata member {{ $labels.member }} is down. Start it, or replace it with `trilith member replace`.
-          runbook_url: docs/runbook.md#a-member-is-corrupt-or-its-disk-is-lost
+          runbook_url: docs/run/troubleshooting.md#a-member-is-corrupt-or-its-disk-is-lost
       - alert: TrilithMemberUnhealthy
         expr: >-
           min without (instance) (trilith_member_healthy) == 0 and max without (instance) (trilith_member_up) == 1
@@ -87,14 +87,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The members elected {{ $value }} leaders within an hour. Look for slow disks, an unstable network or overloaded hosts.
-          runbook_url: docs/runbook.md#a-node-is-slow
+          runbook_url: docs/run/troubleshooting.md#a-node-is-slow
       - alert: TrilithClocksDiffer
         expr: max without (instance, member) (abs(trilith_member_clock_skew_seconds)) > 2
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The clocks of the members differ by {{ $value }} seconds. Synchronise them, for example with chrony.
-          runbook_url: docs/troubleshooting.md#log-events
+          runbook_url: docs/run/troubleshooting.md#log-events
       - alert: TrilithLifecycleBacklog
         expr: >-
           (max without (instance) (trilith_lifecycle_stalled_seconds) > 900
@@ -146,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Existing objects cannot be rewritten with their bucket's new encryption or redundancy. `trilith status` shows the bucket and the reason.
-          runbook_url: docs/operating.md#rewrites
+          runbook_url: docs/run/operate.md#rewrites
       - alert: TrilithFeedBacklog
         expr: max without (instance) (trilith_feed_backlog_bytes / trilith_feed_cap_bytes) >= 0.5
         for: 1m
@@ -164,14 +164,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The target {{ $labels.target }} is missing object versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` shows why.
-          runbook_url: docs/replication.md#monitor-replication
+          runbook_url: docs/protect/second-site.md#bucket-replication
       - alert: TrilithNoBackup
         expr: max without (instance) (trilith_backup_exists) == 0 and max without (instance) (trilith_objects) > 0
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --every 1d`.
-          runbook_url: docs/backup.md#monitor-backups
+          runbook_url: docs/protect/backup.md#monitor-backups
       - alert: TrilithBackupOld
         expr: >-
           (max without (instance) (trilith_backup_age_seconds > 2 * trilith_backup_interval_seconds)
@@ -182,21 +182,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last good backup is {{ $value | humanizeDuration }} old. `trilith status` shows its destination and the last error."
-          runbook_url: docs/backup.md#monitor-backups
+          runbook_url: docs/protect/backup.md#monitor-backups
       - alert: TrilithPaused
         expr: max without (instance) (trilith_paused) == 1
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: Replication, backups and garbage collection are paused in this restored or copied cluster. Run `trilith resume`, unless this is a test.
-          runbook_url: docs/restore.md#resume
+          runbook_url: docs/protect/backup.md#resume
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Object retention and expiry are {{ $value }} seconds behind the clock. Check the date with `trilith clock`, and confirm it with --confirm.
-          runbook_url: docs/operating.md#the-clock
+          runbook_url: docs/run/operate.md#the-clock
       - alert: TrilithQuotaNearlyFull
         expr: >-
           max without (instance) (trilith_quota_used_bytes / trilith_quota_bytes) >= 0.9
@@ -214,14 +214,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.disk }} cannot be used ({{ $labels.state }}). Start its chunk daemon, or replace the disk."
-          runbook_url: docs/runbook.md#a-disk-is-lost
+          runbook_url: docs/run/troubleshooting.md#a-disk-is-lost
       - alert: TrilithDiskFull
         expr: min without (instance) (trilith_disk_free_bytes / trilith_disk_size_bytes) < 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.disk }} has {{ $value | humanizePercentage }} free. Delete objects, or add a disk with `trilith disk add`."
-          runbook_url: docs/runbook.md#a-disk-is-full
+          runbook_url: docs/run/troubleshooting.md#a-disk-is-full
       - alert: TrilithSpaceRunsOut
         # A forecast needs hours of samples, so the series must have existed five hours ago.
         expr: >-
@@ -263,7 +263,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Several replicas of a chunk are, or may be, stored on the same host or drive. `trilith status` lists the disks whose zones are wrong.
-          runbook_url: docs/runbook.md#replicas-share-a-host-or-a-drive
+          runbook_url: docs/run/troubleshooting.md#replicas-share-a-host-or-a-drive
       - alert: TrilithCorruptReplicas
         expr: max without (instance) (trilith_disk_corrupt_replicas) > 0
         for: 1h
@@ -279,7 +279,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail. The dashboard shows their error codes, and the runbook explains what to do for each."
-          runbook_url: docs/troubleshooting.md#common-problems
+          runbook_url: docs/run/troubleshooting.md#requests-fail
       - alert: TrilithSlow
         expr: >-
           histogram_quantile(0.99, sum without (instance, process, operation) (
@@ -288,7 +288,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The 99th percentile of the time to first byte of reads is {{ $value | humanizeDuration }}. Look for a slow disk on the dashboard, and drain it."
-          runbook_url: docs/runbook.md#a-node-is-slow
+          runbook_url: docs/run/troubleshooting.md#a-node-is-slow
       - alert: TrilithOverloaded
         expr: >-
           sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total{error="SlowDown"}[5m])) > 0
@@ -297,14 +297,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Requests are refused because the cluster is overloaded. Add API processes, or raise the limit that the error responses mention.
-          runbook_url: docs/troubleshooting.md#common-problems
+          runbook_url: docs/run/troubleshooting.md#requests-fail
       - alert: TrilithOpenFiles
         expr: max without (instance) (trilith_process_open_fds / trilith_process_max_fds) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the open files limit, and restart the process."
-          runbook_url: docs/monitoring.md#alert-rules
+          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the open files limit (LimitNOFILE in a systemd unit), and restart the process."
+          runbook_url: docs/run/troubleshooting.md#requests-fail
       - alert: TrilithCertificateExpires
         expr: min without (instance) (trilith_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-"""`trilith metrics`: prints the configuration for Prometheus and Grafana (docs/monitoring.md).
+"""`trilith metrics`: prints the configuration for Prometheus and Grafana (docs/run/operate.md).
 
 The scrape targets are the operator ports of all hosts, at the addresses that Prometheus can reach.
 
@@ -72,7 +72,13 @@ def alerts(docs: str) -> None:
 @metrics.command("scrape-config")
 @dir_option("the running cluster")
 def scrape_config(directory: str | None) -> None:
-    """Print the Prometheus scrape configuration (YAML) for all hosts. Creates the metrics token if there is none."""
+    """Print the Prometheus scrape configuration (YAML) for all hosts. Creates the metrics token if there is none.
+
+    If the processes use TCP, as on several hosts, the token is derived from the cluster key and is valid on all hosts.
+    Run this command again on each host after you replace that key. Otherwise the token is random and valid on this
+    machine, and you can replace it with at least 32 letters, digits, - and _. Delete that file when the cluster grows
+    to several hosts.
+    """
     folder = existing_cluster_directory(directory)
     running = urlsplit(read_endpoints(folder).operator)
     config = load_cluster_config(directory)

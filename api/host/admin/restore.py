@@ -1,4 +1,4 @@
-"""Creates a cluster from a backup (docs/restore.md).
+"""Creates a cluster from a backup (docs/protect/backup.md).
 
 For a full backup, the restore verifies the backup, creates and starts the cluster, and stores the content. Repeating it
 continues after a kill. A backup file has only the metadata, so the old disks are adopted afterwards.

@@ -1,4 +1,4 @@
-"""Rebuilds a working cluster from the surviving files of a lost cluster, for `trilith recover` (docs/recovery.md)."""
+"""Rebuilds a lost cluster from its surviving files, for `trilith recover` (docs/protect/recovery.md)."""
 
 import dataclasses
 import os

@@ -1,6 +1,16 @@
 """Finds out which S3 features a bucket at the target has, with the feature tests of replication.
 
 The tests never create an object. Each test runs at most once per bucket, when the first object needs its feature.
+
+The export adapts to these stores. Those in the cloud are tested with mocks.
+
+* Garage, Cloudflare R2 and Google Cloud Storage lack S3's versioning, and get only the current objects. Garage and R2
+  get no tags.
+* Backblaze B2 always keeps versions, so each change adds one, and `--delete` removes the replaced ones.
+* R2 needs parts of equal size, which changes an ETag, and treats the Unicode forms of a name as one key.
+* Garage miscalculates the signature of metadata with consecutive spaces, so such an object fails.
+* Amazon S3 shows a changed setting late, and needs a checksum for each part of a locked object.
+* SeaweedFS stores keys as files, so it gets neither `a//b`, nor `a/b` beside `a`.
 """
 
 import threading

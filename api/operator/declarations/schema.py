@@ -1,5 +1,6 @@
-"""The tables of a declaration file, which are also the JSON bodies of the routes. `docs/apply.md` explains each key.
+"""The tables of a declaration file, which are also the JSON bodies of the routes.
 
+The help of `trilith apply` lists each key.
 A field that is None is not in the file, and keeps the value that it has in the cluster.
 """
 

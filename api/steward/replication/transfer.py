@@ -3,6 +3,14 @@
 Another Trilith cluster enforces both rules itself, using the replica's origin (a header that identifies the source
 version). Any other store gets the origin as user metadata. The sender first reads the origin from the key's current
 object, and then writes on the condition that this object is still current.
+
+A store may ignore that condition, as MinIO 2025-01 does for deletions. A request that arrives after its sender has
+timed out can then leave an older state. A version whose own metadata leaves no space for the origin is sent without it,
+and may arrive twice after a lost response.
+
+Replication never deletes a version at the target. A version that becomes current again, or whose replica is wrong, is
+sent as a new version, and the earlier replica stays. An upload that was interrupted stays too if its version is
+deleted, until a lifecycle rule of the target aborts it.
 """
 
 from collections.abc import Awaitable, Callable

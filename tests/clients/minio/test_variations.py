@@ -55,5 +55,5 @@ def test_each_difference_from_minio_is_a_decision_in_the_manual(stores):
     rows = {one: row_for(*one) for one in outcomes if one[1] != one[2]}
     assert [one for one, row in rows.items() if row is None] == []
     assert [one for one, row in rows.items() if row == REFUSED_BY_MINIO and "mistyped" in one[0]] == []
-    manual = (Path(__file__).parents[3] / "docs/migration.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/minio.md").read_text()
     assert {row for row in rows.values() if f"| {row} |" in manual} == {*DECISIONS, REFUSED_BY_BOTH, REFUSED_BY_MINIO}

@@ -6,6 +6,9 @@ second (releases 2023-08 to 2026-02). Deleting the file instead would make MinIO
 
 Before keys are removed, each drive gets a journal that lists them. A crash can leave a key on too few drives, or leave
 data folders without their key. The next start therefore repeats the journal's removals before it reads any key.
+
+The original of that file is kept as `format.json.minio`. Renaming it back on each drive lets MinIO serve the objects
+that a move has left.
 """
 
 import contextlib

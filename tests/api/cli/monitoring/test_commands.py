@@ -152,7 +152,7 @@ def test_a_token_that_others_can_read_is_refused(tmp_path: Path, closed_port: st
 @pytest.mark.parametrize("docs", ["https://docs.example.com/trilith", "https://docs.example.com/trilith/"])
 def test_alerts_link_the_given_documentation(docs: str) -> None:
     done = CliRunner().invoke(main, ["metrics", "alerts", "--docs", docs])
-    assert "runbook_url: https://docs.example.com/trilith/runbook.md#the-quorum-is-lost\n" in done.stdout
+    assert "runbook_url: https://docs.example.com/trilith/run/troubleshooting.md#the-quorum-is-lost\n" in done.stdout
     assert "runbook_url: docs/" not in done.stdout
 
 

@@ -11,12 +11,14 @@ import trio
 
 from tests.api.cli.served import commands
 
-PAGE = Path(__file__).parents[4] / "docs" / "backup.md"
+PAGE = Path(__file__).parents[4] / "docs/protect/backup.md"
 
 
 def documented() -> str:
     """The commands, without those that set the endpoint and the keys."""
-    section = PAGE.read_text(encoding="utf-8").partition("\n## Objects\n")[2].partition("\n## ")[0]
+    section = (
+        PAGE.read_text(encoding="utf-8").partition("\n## Copy objects as ordinary files\n")[2].partition("\n## ")[0]
+    )
     return "\n".join(re.findall(r"^```\n(.*?)^```", section, re.DOTALL | re.MULTILINE)[1:])
 
 
@@ -33,7 +35,7 @@ async def test_objects_are_copied_and_restored_by_the_documented_commands(tmp_pa
         await trilith("put", "-r", str(photos), "photos")
         environment = trilith.environment | {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "PYTHONPATH": str(PAGE.parents[1]),
+            "PYTHONPATH": str(PAGE.parents[2]),
             "HOME": str(tmp_path),
             "BACKUP": str(backup),
             "RCLONE_CONFIG_OTHER_TYPE": "alias",

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from api.cli.declarations.commands import apply as apply_command
 from api.operator.declarations.file.reading import read_declaration
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetBucketSetting, SetVersioning
@@ -178,10 +179,12 @@ async def test_the_plan_of_a_new_bucket_checks_the_coding_for_every_user():
 
 
 async def test_the_examples_of_the_manual_work(tmp_path):
-    page = (Path(__file__).parents[4] / "docs/apply.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/run/operate.md").read_text()
     async with running_site(tmp_path) as site:
         done = await site.apply(re.findall("```toml\n(.*?)```", page, re.DOTALL)[0], SHOP_SECRET="shop-secret")
         assert done.stdout in page
+        example = re.search(r"\[bucket\.photos].*?APP_SECRET.*?\n", apply_command.help, re.DOTALL)[0]
+        await site.apply(example, APP_SECRET="app-secret")
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 import trio
 
+from api.cli.declarations.commands import apply as apply_command
 from api.client.s3 import S3Client
 from api.host.joining.shared_secret import derive_shared_token
 from api.operator.declarations import schema
@@ -113,11 +114,10 @@ async def test_an_export_carries_every_setting_to_a_new_cluster(tmp_path, everyt
     assert set(re.findall(r"(\w+) = ", everything)) - set(re.findall(r"\w+", exported)) == {"env"}
 
 
-def test_the_manual_names_every_key():
-    page = (Path(__file__).parents[4] / "docs/apply.md").read_text()
+def test_the_help_names_every_key():
     tables = [one for one in vars(schema).values() if isinstance(one, type) and issubclass(one, schema.Table)]
-    code = " ".join(re.findall("`+([^`]+)`+", page))
-    assert {field for table in tables for field in table.__struct_fields__} - set(re.findall(r"\w+", code)) == set()
+    named = set(re.findall(r"\w+", apply_command.help))
+    assert {field for table in tables for field in table.__struct_fields__} - named == set()
 
 
 @pytest.mark.parametrize("text", ['a"b\\', "it's\n", "\n'", "a\n'''b", "\x1b[2J\x7f\u202e\r\n\t", "é😀 = [x] # y", ""])

@@ -1,4 +1,4 @@
-"""The text and the exit code of `trilith status` in each state of docs/runbook.md."""
+"""The text and the exit code of `trilith status` in each state of docs/run/troubleshooting.md."""
 
 import re
 import shutil
@@ -24,7 +24,12 @@ from tests.api.steward.replication.sites import two_sites
 from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time
 
-HEADINGS = re.findall(r"^## (.+)$", (Path(__file__).parents[4] / "docs" / "runbook.md").read_text(), re.MULTILINE)
+DOCS = Path(__file__).parents[4] / "docs"
+FAULTS = (DOCS / "run/troubleshooting.md").read_text().partition("\n## Requests fail\n")[0]
+HEADINGS = [
+    *re.findall(r"^## (.+)$", FAULTS, re.MULTILINE),
+    *re.findall(r"^### (Switch .+)$", (DOCS / "protect/second-site.md").read_text(), re.MULTILINE),
+]
 STATES = {}
 
 

@@ -17,7 +17,7 @@ G1, G2, C1, C2 = (Retention(mode, ms) for mode in ("GOVERNANCE", "COMPLIANCE") f
 
 @pytest.mark.slow
 async def test_a_change_to_compliance_arrives_with_the_permissions_in_the_manual_and_alone_needs_the_bypass():
-    page = (Path(__file__).parents[4] / "docs" / "replication.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/protect/second-site.md").read_text()
     [permissions] = json.loads(page.split("```json")[1].split("```")[0].replace("photos", "data"))["Statement"]
     async with site() as far, site() as near:
         sender = await user(far.cluster, "sender", permissions)

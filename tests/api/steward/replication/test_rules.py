@@ -101,7 +101,7 @@ async def test_an_account_names_only_targets_that_are_open_to_it_and_needs_versi
 
 @pytest.mark.exhaustive
 async def test_the_permissions_in_the_manual_suffice_and_a_replica_needs_its_own():
-    page = (Path(__file__).parents[4] / "docs" / "replication.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/protect/second-site.md").read_text()
     policy = json.loads(page.split("```json")[1].split("```")[0].replace("photos", "data"))
     policy["Statement"][0]["Principal"] = "*"
     async with two_sites(key=("ANNKEY", ANN_SECRET)) as (near, far):
