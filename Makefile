@@ -21,7 +21,7 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-hard-drives bench-tests deb site pictures release clean
+.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions reference bench bench-hard-drives bench-tests deb site pictures release clean
 
 help:
 	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
@@ -35,7 +35,7 @@ help:
 	@echo 'make bench      compare Trilith with other stores, then run the next two targets; MINIO=... runs only these rows of the comparison'
 	@echo 'make bench-hard-drives  compare Trilith with MinIO on emulated hard drives; ARGS=... selects rows'
 	@echo 'make bench-tests  run the tests that measure cost and speed'
-	@echo 'make compatibility  generate docs/compatibility.md from the tests of the S3 API'
+	@echo 'make reference  generate the pages in docs/reference from the code'
 	@echo 'make deb        build a Debian package in dist'
 	@echo 'make site       build the manual as a website, in build/site'
 	@echo 'make pictures   regenerate the screenshots of the console in docs/images'
@@ -100,8 +100,8 @@ soak: setup
 versions:
 	@$(MAKE) --no-print-directory test-full PARTS=versions
 
-compatibility: setup
-	$(BIN)/python -m tests.compatibility
+reference: setup
+	$(BIN)/python -m tests.reference
 
 MEASURE = PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos measure
 

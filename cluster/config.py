@@ -5,6 +5,9 @@ file. All roles on all hosts use the same file. Relative paths are relative to t
 
 An address is `unix:PATH` or `tcp:HOST:PORT`. In `listen`, port 0 selects any free port. `dial` is the address to which
 other nodes connect, and defaults to `listen`.
+
+The docstrings of the sections and their fields are the text of docs/reference/settings.md. A setting without a
+docstring is described in `cluster.local.common_settings`.
 """
 
 import ipaddress
@@ -89,54 +92,73 @@ type Address = UnixAddress | TcpAddress
 
 
 class MemberConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The configuration of one metadata member.
-
-    `slot` is the member's position in the quorum, starting at 1. `incarnation` is an id of 32 hex digits if the cluster
-    was created with this member, and is empty otherwise.
-    """
+    """A metadata member. The file of each host lists all members of the cluster."""
 
     name: str
+    """The unique name of the node: 1 to 63 letters, digits and hyphens."""
     slot: int
+    """The member's position in the quorum, starting at 1. Never change it."""
     incarnation: str
+    """An id of 32 hex digits if the cluster was created with this member, and empty otherwise. Never change it."""
     listen: str
+    """The address on which the node listens: `unix:PATH` or `tcp:HOST:PORT`."""
     dial: str = ""
+    """The address that other nodes connect to, for example behind NAT; by default `listen`. If `listen` is a Unix
+    socket or a loopback address, the node also listens here."""
     directory: str
+    """The folder for the node's data."""
     host: str = "localhost"
+    """The name or address of the host that runs the node."""
 
 
 class ChunkdConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The configuration of one chunk daemon and its disk. `zone` is the failure domain, which defaults to the host."""
+    """A disk and its chunk daemon."""
 
     name: str
+    """The unique name of the node: 1 to 63 letters, digits and hyphens."""
     disk_id: str
+    """The id of the disk that the chunk daemon was created with."""
     listen: str
+    """The address on which the node listens: `unix:PATH` or `tcp:HOST:PORT`."""
     dial: str = ""
+    """The address that other nodes connect to, for example behind NAT; by default `listen`. If `listen` is a Unix
+    socket or a loopback address, the node also listens here."""
     directory: str
+    """The folder for the node's data."""
     host: str = "localhost"
+    """The name or address of the host that runs the node."""
     zone: str = ""
+    """The initial failure zone of the disk; by default the host. Later edits have no effect: use `trilith disk set`."""
     weight: int = 100
+    """The initial weight of the disk. Later edits have no effect."""
 
 
 class ApiConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The configuration of one API process. Its HTTP listeners have the form `host:port`.
-
-    The processes of one host may share ports (SO_REUSEPORT). `tls_cert` and `tls_key` enable HTTPS on the object port.
-    """
+    """An API process. Several API processes on one host can listen on the same ports."""
 
     name: str
+    """The unique name of the node: 1 to 63 letters, digits and hyphens."""
     object_listen: str = "127.0.0.1:9000"
+    """The address of the object port, as `HOST:PORT`."""
     operator_listen: str = "127.0.0.1:9001"
+    """The address of the operator port, as `HOST:PORT`."""
     host: str = "localhost"
+    """The name or address of the host that runs the node."""
     tls_cert: str = ""
+    """A PEM file with the certificate that turns on HTTPS for both ports."""
     tls_key: str = ""
+    """A PEM file with the private key of `tls_cert`."""
     insecure_listen: bool = False
+    """Allows plain HTTP on an address other than loopback."""
 
 
 class StewardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The configuration of one steward, which runs background tasks and has no listener. Stewards share the work."""
+    """A steward, which runs background tasks and has no listener. Stewards share the work."""
 
     name: str
+    """The unique name of the node: 1 to 63 letters, digits and hyphens."""
     host: str = "localhost"
+    """The name or address of the host that runs the node."""
 
 
 type NodeConfig = MemberConfig | ChunkdConfig | ApiConfig | StewardConfig
@@ -157,40 +179,19 @@ def role_of(node: NodeConfig) -> str:
 
 
 class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The paths of the key files.
-
-    `tls` is the folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host (TCP only). Every
-    host with an API process also has the other two files, with mode 0600. `credentials` contains the root key (JSON:
-    access_key, secret_key). `cluster_key` contains the key that encrypts users' secrets and named keys (64 hex digits).
-    """
+    """The paths of the key files. Each host that runs an API process needs the last two, with mode 0600."""
 
     tls: str = "tls"
+    """The folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host; used only with TCP."""
     credentials: str = "credentials.json"
+    """The JSON file with the root's `access_key` and `secret_key`."""
     cluster_key: str = "cluster.key"
+    """The file with the key that encrypts the secret keys of users and the named encryption keys. It has one key of 64
+    hex digits per line, and the first one encrypts. One key marked `next` and up to 8 marked `former` only decrypt."""
 
 
 class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of the S3 API.
-
-    * A subdomain of one of the `domains` addresses a bucket (`BUCKET.s3.localhost`).
-    * `websites` lists the host names of websites: either `*.DOMAIN`, where the star stands for a bucket, or the name of
-      a bucket.
-    * `region` is the region of all buckets. Without it, each bucket has the region that its owner chose.
-    * `sigv2` allows Signature Version 2. By default boto3, the AWS CLI and programs built on them use that version to
-      presign URLs and forms.
-    * `trusted_proxies` lists the addresses and networks that may specify a client's address in `X-Forwarded-For`.
-    * `public_url` is the URL at which browsers reach the object port.
-    * `public_listen` is an additional address of the object port, with TLS (`api.runtime.server.public_port`).
-    * `public_operator` exposes the operator port, including the console, in the same way.
-    * `new_buckets` is `acls` if new buckets accept ACLs, including public ones. With `policies`, only policies grant
-      access.
-    * `new_bucket_encryption` is the key that encrypts the objects of new buckets; `default` means SSE-S3.
-    * `like_minio` selects MinIO's behaviour where it differs from that of AWS.
-    * `cors_origins` lists the origins that a bucket without CORS rules allows: by default none, or all with
-      `like_minio`.
-    * `console_url` is the URL at which browsers reach the operator port. It may include a path that a proxy removes.
-    * `console_redirect` redirects browsers from the object port to the console, if `like_minio` is set.
-    """
+    """Settings of the S3 API and of the addresses that clients use."""
 
     domains: tuple[str, ...] = ("s3.localhost",)
     websites: tuple[str, ...] = ("*.s3-website.localhost",)
@@ -199,60 +200,59 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     trusted_proxies: tuple[str, ...] = ()
     public_url: str = ""
     new_buckets: Literal["policies", "acls"] = "policies"
+    """With `"acls"`, new buckets accept ACLs, including public ones. With `"policies"`, only policies grant access."""
     new_bucket_encryption: str = ""
     public_listen: str = ""
+    """An additional address, such as `0.0.0.0`, on which the object port serves other machines over TLS."""
     public_operator: bool = False
+    """Also serves the operator port and the console on `public_listen`, over TLS."""
     like_minio: bool = False
+    """Selects MinIO's behaviour where it differs from that of AWS."""
     cors_origins: tuple[str, ...] = ()
     console_url: str = ""
     console_redirect: Literal["on", "off"] = "on"
+    """With `like_minio`, redirects browsers from the object port to the console; `"off"` disables this."""
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of the audit log, which the API processes write as JSON lines to `directory` and post to `webhook`.
-
-    The webhook is an HTTP URL, which may include a user and a password for Basic authentication. With `reads`,
-    allowed reads are logged too.
-    """
+    """Settings of the audit log, which the API processes write as JSON lines."""
 
     enabled: bool = True
     directory: str = "audit"
+    """The folder for the log files."""
     webhook: str = ""
     reads: bool = False
 
 
 class AlertsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of alerts (`api.operator.alerts`).
-
-    `webhook` is the URL to which the problems that `trilith status` reports are posted. It has the same form as the
-    webhook of the audit log.
-    """
+    """Settings of alerts, which report the problems that `trilith status` finds."""
 
     webhook: str = ""
 
 
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of `GET /metrics`.
-
-    The optional `token_file` contains a token that only allows reading the metrics. `buckets` lists the buckets whose
-    size is reported individually. With `public`, the MinIO-compatible metrics paths need no token.
-    """
+    """Settings of `GET /metrics`."""
 
     token_file: str = "metrics.token"  # noqa: S105 - a path, not a secret
+    """A file with a token that can read the metrics and nothing else."""
     buckets: tuple[str, ...] = ()
+    """The buckets whose sizes the metrics report individually."""
     public: bool = False
+    """Lets anyone read the metrics at MinIO's paths, which include the names of all buckets."""
 
 
 class ClockConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """With `trust_synchronized`, all downtime counts for retention and expiry once the clock is synchronized."""
+    """Settings of the clock that retention and expiry use."""
 
     trust_synchronized: bool = False
+    """Counts all downtime for retention and expiry once the system's clock is synchronized. Needs a restart."""
 
 
 class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Whether members keep mirrors of the metadata on data drives. If disabled, members remove existing mirrors."""
+    """Settings of the mirrors, which are current copies of the metadata on data drives."""
 
     enabled: bool = True
+    """Whether members keep mirrors. `false` removes the existing ones, and needs no restart."""
 
 
 class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -276,7 +276,7 @@ class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The entire content of `cluster.toml`. `copies` is the number of replicas of each chunk."""
+    """The entire content of `cluster.toml`."""
 
     format: int
     cluster_id: str
@@ -295,10 +295,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """
     copies: int = 3
     coded: str = ""
-    """The erasure coding of new buckets, such as `4+2` or `auto`. If empty, new buckets store `copies` replicas."""
     compress: bool = False
-    """Whether new buckets compress their unencrypted objects."""
     run: str = "run"
+    """The folder for sockets, logs and process ids."""
     member: tuple[MemberConfig, ...] = ()
     chunkd: tuple[ChunkdConfig, ...] = ()
     api: tuple[ApiConfig, ...] = ()

@@ -12,24 +12,33 @@ _COMPARISON = r"\(([A-Za-z][\w-]*)=([^()*]*)%s([^()*]*)\)"
 
 
 class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An LDAP directory whose users may sign in. `urls` lists its servers; `ldap://` uses StartTLS unless `tls` is off.
-
-    The account `bind_dn` searches below `user_bases` with `user_filter`, and below `group_bases` with `group_filter`.
-    In a filter, `%s` stands for the user's name and `%d` for the user's DN. Without `group_filter`, a user's groups are
-    read from the attribute `memberOf`. `policies` maps the DN of a group or a user to policy names.
-    """
+    """An LDAP directory whose users may sign in."""
 
     urls: tuple[str, ...] = ()
+    """LDAP servers that all hold the same directory: `ldaps://HOST[:PORT]`, or `ldap://HOST[:PORT]` for StartTLS."""
     ca_file: str = ""
+    """A file on each host with the CA certificate of the servers; by default, the CAs trusted for all external
+    services."""
     bind_dn: str = ""
+    """The service account that searches the directory; by default, the search is anonymous."""
     bind_password: str = ""
+    """The password of the service account. It is stored in `cluster.toml` on every host."""
     bind_password_file: str = ""
+    """A file on each host with that password, which keeps it out of `cluster.toml` and its copies."""
     user_bases: tuple[str, ...] = ()
+    """The base DNs under which to search for users."""
     user_filter: str = "(uid=%s)"
+    """The filter that finds one user. `%s` is the name entered at sign-in, escaped."""
     group_bases: tuple[str, ...] = ()
+    """The base DNs under which to search for groups."""
     group_filter: str = ""
+    """The filter that finds a user's groups. `%d` is the user's DN and `%s` the name. By default, the groups come from
+    the user's `memberOf` attribute."""
     policies: dict[str, tuple[str, ...]] = {}
+    """A table that maps the DN of a group or a user to a list of your own or built-in policies."""
     tls: Literal["verified", "unverified", "off"] = "verified"
+    """`verified`, `unverified` or `off`. The last two expose passwords to the network, and cause a warning at each
+    start."""
 
     def __repr__(self) -> str:
         return f"LdapConfig(urls={self.urls!r})"

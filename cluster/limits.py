@@ -2,6 +2,9 @@
 
 `Limits` and `Timings` are sections of `cluster.toml`, with their defaults. Names end in the unit: `_bytes`, `_s`,
 `_max` (a count). Limits that a protocol or format fixes are constants and cannot be set.
+
+The docstrings of the two sections and their fields are the text of docs/reference/settings.md. A setting without a
+docstring is described in `cluster.local.common_settings`.
 """
 
 import msgspec
@@ -79,94 +82,149 @@ UNIX_PATH_BYTES_MAX = 107
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The configurable limits on sizes and counts. A request over a limit fails immediately, and never waits forever.
+    """Limits on sizes and counts. A request over a limit fails immediately, and never waits forever.
 
-    Limits that default to None here and depend on the available memory get their values from `cluster.memory`.
+    A limit that scales with memory is lowered under a small memory limit, unless you set it.
     """
 
+    # `cluster.memory` computes the limits that scale with memory.
+
     # Limits of the HTTP server
-    put_bytes_max: int = 5 * GIB  # largest request body, and so largest part (S3: PutObject, UploadPart)
+    put_bytes_max: int = 5 * GIB
+    """Largest request body, and therefore largest part; same as in S3."""
     # The head of one request may use all of S3's limits at once, which takes 110 KiB. The shares, in KiB:
     #   32  user metadata of 2,048 bytes in 1,049 headers (51 names of one character, 998 of two), each with its prefix
     #       and line end (15 bytes) and again in the list of signed headers (12 bytes and the name)
     #   45  10 tags of 128 + 256 characters, each up to 12 bytes when percent-encoded
     #    9  a key of 1,024 bytes percent-encoded, in the path and in x-amz-copy-source; a redirect of 2 KiB
     #   24  a presigned URL's session token (8), what browsers and proxies add (16)
-    request_head_bytes_max: int = 128 * KIB  # request line and headers together
-    request_headers_max: int = 1200  # up to 1,049 user metadata headers, plus 150 others
-    user_metadata_bytes_max: int = 2 * KIB  # names and values of x-amz-meta-* (S3: user-defined metadata)
-    json_body_bytes_max: int = 64 * KIB  # enough for every REST call except completing an upload
-    completion_bytes_max: int = 2 * MIB  # request that completes an upload: 10,000 parts with ETags, indented
-    transaction_bytes_max: int = 2 * MIB  # JSON body of a transaction, including its object contents
-    connections_max: int | None = None  # open client connections per API process
-    # Open connections per client IP address, so that one client cannot use all connections.
+    request_head_bytes_max: int = 128 * KIB
+    """Maximum combined size of the request line and the headers."""
+    request_headers_max: int = 1200
+    """Maximum number of headers in one request: up to 1,049 for user metadata, plus 150 others."""
+    user_metadata_bytes_max: int = 2 * KIB
+    """Maximum combined size of the names and values of `x-amz-meta-*`; same as in S3."""
+    json_body_bytes_max: int = 64 * KIB
+    """Largest JSON body of a REST call, except the one that completes an upload."""
+    completion_bytes_max: int = 2 * MIB
+    """Largest body of a request that completes a multipart upload; enough for 10,000 parts."""
+    transaction_bytes_max: int = 2 * MIB
+    """Largest body of a transaction, including the object contents."""
+    connections_max: int | None = None
+    """Client connections per API process; scales with memory, from 640 (320 with HTTPS) to 4,096. At the limit, the
+    connection that has been idle the longest is closed. If none is idle, requests on new connections get 503
+    `SlowDown`, but health checks are still answered."""
     connections_per_address_max: int = 2048
-    # Concurrent requests per API process, not counting slow clients. Additional requests get 503 SlowDown.
+    """Connections from one client address, per API process, so that one client cannot use them all."""
     requests_in_flight_max: int = 512
-    watchers_max: int = 1024  # requests waiting on a change feed, per API process; not counted as in flight
-    zips_max: int | None = None  # zip downloads that the console of one API process prepares or sends concurrently
-    zip_entries_max: int | None = None  # files and folders in one zip download; each needs about 1 KiB of memory
-    body_idle_s: float = 30.0  # a request is aborted if its body makes no progress for this long
-    body_rate_bytes_per_s_min: int = KIB  # slowest allowed transfer rate of a body, averaged over 60 s
-    keep_alive_s: float = 75.0  # timeout of idle connections; common proxies and client pools close after 60 s
-    send_idle_s: float = 86400.0  # how long a client may pause reading: players and downloads pause for hours
-    # The most connections whose clients have stopped reading; each needs 256 KiB. Above this number, the connections
-    # that have been stalled longest are closed.
+    """Concurrent requests per API process; additional ones get 503 `SlowDown`. Uploads that are slower than 512 KiB/s
+    do not count. The process lowers the limit, down to 32, while metadata reads take longer than a fifth of
+    `metadata_deadline_s`."""
+    watchers_max: int = 1024
+    """Requests that wait on a change feed, per API process; additional ones get 503. They do not count as in flight."""
+    zips_max: int | None = None
+    """Concurrent zip downloads from the console, per API process; scales with memory, up to 8."""
+    zip_entries_max: int | None = None
+    """Files and folders in one zip download; scales with memory, up to 50,000. Each needs about 1 KiB."""
+    body_idle_s: float = 30.0
+    """Longest allowed pause while a client sends a request body."""
+    body_rate_bytes_per_s_min: int = KIB
+    """Minimum upload rate, averaged over 60 s."""
+    keep_alive_s: float = 75.0
+    """Time after which an idle connection is closed. It must exceed the idle timeout of a reverse proxy, which is
+    commonly 60 s."""
+    send_idle_s: float = 86400.0
+    """How long a client can pause a download. Media players pause for hours."""
     stalled_connections_max: int = 1024
-    # The most memory for stalled connections, excluding socket buffers. Above this size, the connections that have been
-    # stalled longest are closed.
+    """Maximum number of paused downloads; each uses 256 KiB of socket buffers. Above it, the downloads that have been
+    paused the longest are disconnected."""
     stalled_bytes_max: int | None = None
+    """Memory for paused downloads, excluding socket buffers; scales with memory, up to 256 MiB."""
 
     # Limits of the data path
-    inline_bytes_max: int = 16 * KIB  # highest allowed value of inline_bytes
-    inline_bytes: int = 4 * KIB  # objects up to this size are stored in the metadata
-    transfer_memory_bytes_max: int | None = None  # all chunk buffers of one API process together
-    upload_chunks_in_flight_max: int = 2  # chunks in flight per upload: one chunk is received while another is stored
-    chunk_connections_max: int = 32  # concurrent transfers and pooled connections, per API process and daemon
+    inline_bytes_max: int = 16 * KIB
+    """Highest allowed value of `inline_bytes`."""
+    inline_bytes: int = 4 * KIB
+    """Largest object that is stored in the metadata instead of in chunks; at most 512 bytes once the database exceeds
+    both 1 GiB and a quarter of a member's memory."""
+    transfer_memory_bytes_max: int | None = None
+    """Memory for chunk buffers, per API process or steward; scales with memory, from 24 to 256 MiB."""
+    upload_chunks_in_flight_max: int = 2
+    """Concurrent chunks per upload; one is received while another is stored."""
+    chunk_connections_max: int = 32
+    """Concurrent transfers, and pooled connections, from one API process to one chunk daemon."""
 
     # Limits of RPC between nodes
-    frame_bytes_max: int = 8 * MIB  # largest RPC call or response; large chunks are not sent in frames
-    rpc_requests_in_flight_max: int = 4096  # concurrent calls per connection
-    rpc_send_queue_bytes_max: int = 32 * MIB  # bytes queued for sending on one RPC connection
-    rpc_connections_max: int = 1024  # open connections per listener
+    frame_bytes_max: int = 8 * MIB
+    """Largest message; does not apply to chunks over 256 KiB, which are sent separately."""
+    rpc_requests_in_flight_max: int = 4096
+    """Concurrent requests per connection."""
+    rpc_send_queue_bytes_max: int = 32 * MIB
+    """Size of the send queue of one connection."""
+    rpc_connections_max: int = 1024
+    """Connections per node."""
 
     # Limits of the metadata members
-    command_bytes_max: int = MIB  # largest metadata command; a 5 GiB object needs about 90 KiB
-    entry_bytes_max: int = 2 * MIB  # one Raft entry: a batch of commands
-    append_bytes_max: int = 4 * MIB  # total size of the entries in one Raft append message
-    proposals_pending_max: int = 8192  # uncommitted commands at the leader
-    proposals_pending_bytes_max: int = 64 * MIB  # commands at the leader that are not in its log yet
+    command_bytes_max: int = MIB
+    """Largest single metadata change; an object of 5 GiB needs about 90 KiB."""
+    entry_bytes_max: int = 2 * MIB
+    """Largest Raft entry, which is a batch of changes."""
+    append_bytes_max: int = 4 * MIB
+    """Maximum combined size of the entries in one Raft message."""
+    proposals_pending_max: int = 8192
+    """Maximum number of uncommitted changes on the leader."""
+    proposals_pending_bytes_max: int = 64 * MIB
+    """Maximum size of the changes that the leader has not yet written to its log."""
     reads_pending_max: int = 8192
-    log_bytes_max: int | None = None  # size limit of the Raft log; None: derived from the free space
+    """Maximum number of reads waiting on the leader."""
+    log_bytes_max: int | None = None
+    """Maximum size of a member's Raft log; by default, half of the available space on its drive. Writes fail with 507
+    if no majority is below it."""
     journal_segment_bytes: int = 64 * MIB
-    journal_tail_bytes: int | None = None  # log kept for lagging members; None: derived from the database size
-    journal_cache_bytes: int | None = None  # newest log entries cached in memory; older ones are read from disk
-    direct_read_bytes_max: int = 1024 * GIB  # largest database that an API process reads directly, without RPC
-    # The size limit of all change feeds together, about five million changes. Above it, the largest feeds are trimmed.
+    """Size of one file of the Raft log."""
+    journal_tail_bytes: int | None = None
+    """Raft log that is kept so that an offline member can catch up; by default, the size of the database, at least 1
+    GiB."""
+    journal_cache_bytes: int | None = None
+    """Cache for the newest log entries; scales with memory, up to 16 MiB."""
+    direct_read_bytes_max: int = 1024 * GIB
+    """Largest database that API processes and stewards read directly, without RPC; 0 turns direct reads off."""
     feed_bytes_max: int = GIB
-    scan_rows_max: int = 10_000  # metadata rows that one read request may scan
-    snapshot_bytes_per_s: int | None = None  # rate limit of database snapshots; None: as fast as commits allow
-    map_bytes: int | None = None  # LMDB address space, not disk space; None: derived from the drive size
-    # Space that is preallocated in a member's database. It is enough for all commands that the member accepts before it
-    # detects a full disk.
+    """Maximum combined size of all change feeds, about five million changes. Above it, the largest feeds are trimmed.
+    The value on the steward's host applies."""
+    scan_rows_max: int = 10_000
+    """Maximum number of database rows that one read examines."""
+    snapshot_bytes_per_s: int | None = None
+    """Rate at which a member copies its database; by default, as fast as concurrent writes allow."""
+    map_bytes: int | None = None
+    """Maximum size of the database; reserves address space, not disk space."""
     preallocate_bytes: int = 32 * MIB
-    # With fewer free bytes than this (or than free_percent_min), a member counts as low on space.
+    """Disk space that a member preallocates for its database. It is enough for all commands that the member accepts
+    before it detects a full disk."""
     free_bytes_min: int = 2 * GIB
+    """Free space that a majority of the members must have; otherwise large writes fail with 507. Small writes continue
+    down to a quarter of it, or twice `preallocate_bytes` if that is more."""
     free_percent_min: float = 5.0
+    """The same minimum as a percentage of the drive; the larger of the two applies."""
 
     # Limits of the chunk daemons
-    repair_host_bytes_per_s: int = 0  # repair traffic to and from a host; 0: two thirds of its fastest network card
-    transfers_max: int = 64  # chunk bodies in flight per daemon
-    disk_reserve_bytes: int = 256 * MIB  # free space that full chunks leave on a disk; the smallest leave half
-    # Replicas verified per day after a client read; each costs 200 bytes of memory.
+    repair_host_bytes_per_s: int = 0
+    """Maximum repair traffic to and from each host; 0 means two thirds of the host's link speed."""
+    transfers_max: int = 64
+    """Concurrent transfers per chunk daemon; even at the limit, up to half this many reads are admitted. While its disk
+    is stalled, a daemon can use up to 192 MiB of additional buffers, or less under a memory limit."""
+    disk_reserve_bytes: int = 256 * MIB
+    """Space that a chunk daemon leaves free on its disk; chunks below 8 MiB may use up to half."""
     verified_after_read_max: int | None = None
-    # The cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
+    """Replicas per day that a chunk daemon verifies after client reads, not counting spot checks; scales with memory,
+    up to 100,000, at 200 bytes each. 0 disables both."""
     repair_bytes_per_s: int | None = None
 
     # Limits of uploads
-    part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
-    # The limit, per upload, on chunks that count as stored while the write of their last replica is still pending.
+    part_bytes_min: int = 5 * MIB
+    """Smallest part of a multipart upload, except for the last part; same as in S3."""
     upload_stragglers_max: int = 4
+    """Chunks per upload that already have enough replicas, but are still waiting for their last one."""
 
     def is_low_on_space(self, total_bytes: int, free_bytes: int) -> bool:
         """Return whether a disk is so low on free space that commands that need space must be refused."""
@@ -198,44 +256,69 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The configurable timeouts and intervals, in seconds."""
+    """Timeouts and intervals."""
 
     election_timeout_min_s: float = 0.5
+    """Minimum time without a leader before a member starts an election; must exceed three heartbeats."""
     election_timeout_max_s: float = 1.0
+    """Maximum time without a leader before a member starts an election; if above 1 s, also how long the status waits
+    for a member."""
     heartbeat_s: float = 0.1
-    leader_fallback_s: float = 1.0  # a leader without a majority steps down after this time: one election timeout
-    request_deadline_s: float = 30.0  # end-to-end deadline of a small request, from HTTP to disk
-    metadata_deadline_s: float = 5.0  # deadline of one metadata commit or read, including retries
-    transfer_idle_s: float = 10.0  # a chunk transfer with no progress for this long has failed
-    slow_replica_s: float = 2.0  # a read tries the next replica if no complete piece arrives in this time
+    """Interval between the leader's heartbeats."""
+    leader_fallback_s: float = 1.0
+    """Time without contact to a majority after which the leader steps down; must exceed one heartbeat."""
+    request_deadline_s: float = 30.0
+    """Timeout for a small request, from the API process to the disk."""
+    metadata_deadline_s: float = 5.0
+    """Timeout for one metadata read or write, including retries; a request that needs many of them gets 45 s more."""
+    transfer_idle_s: float = 10.0
+    """Time without progress after which a chunk goes to another disk, or waits for its drive."""
+    slow_replica_s: float = 2.0
+    """Time after which a read tries the next replica."""
     connect_s: float = 2.0
-    reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
-    # Interval in which a writer renews the garbage-collection protection of its uncommitted chunks.
+    """Timeout for connecting to a node; additional connections for transfers use `transfer_idle_s`."""
+    reconnect_s: float = 1.0
+    """Maximum delay between attempts to reconnect to a node."""
     renew_s: float = 600.0
-    trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
-    # How long a pack file is kept after compaction; a copy of the disk that is in progress may need it.
+    """Interval at which a running upload marks its chunks as in use, so that they are not deleted."""
+    trash_s: float = 86400.0
+    """How long a deleted chunk stays in its disk's trash, plus up to an hour; 0 turns the trash off."""
     compacted_pack_s: float = 86400.0
-    horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    # How long unreferenced chunks are kept while a disk is nearly full, instead of horizon_s. Writers renew the garbage
-    # collection protection of their uncommitted chunks 4 times within this period.
+    """How long the old file of a compacted pack is kept, plus up to an hour; the time you have to copy a running
+    disk."""
+    horizon_s: float = 3600.0
+    """Grace period before an unused chunk is deleted, so that reads can finish and uploads can reuse the chunk."""
     horizon_full_s: float = 180.0
-    upload_abandoned_s: float = 604800.0  # idle time after which an upload without a lifecycle rule is aborted
-    lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days
-    feed_retention_s: float = 604800.0  # changes are kept for 7 days, and longer if a target has not received them
-    # How long replica acknowledgements that arrive after an object's commit are collected into one batch.
+    """Replaces `horizon_s` while a disk is nearly full. Uploads then renew their chunks 4 times within this period."""
+    upload_abandoned_s: float = 604800.0
+    lifecycle_day_s: float = 86400.0
+    """Length of a day in lifecycle rules, for tests; at least 0.1 s. Object locks use real days."""
+    feed_retention_s: float = 604800.0
+    """How long a change feed keeps changes that all its targets have received."""
     late_acks_s: float = 0.2
-    failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
-    console_session_s: float = 43200.0  # lifetime of a web console session: 12 hours
-    shutdown_s: float = 10.0  # a node that takes longer than this to shut down is killed
+    """Interval at which an API process records replicas that were stored after their write was acknowledged."""
+    failed_login_s: float = 2.0
+    """Maximum delay of the response to a failed authentication. Delays start after ten failures from one address, or
+    from one IPv6 /64 network. Requests with a valid key are never delayed."""
+    console_session_s: float = 43200.0
+    shutdown_s: float = 10.0
+    """Time that a process gets to stop before it is killed, not counting time in which its container or machine is
+    paused."""
     restart_backoff_min_s: float = 0.2
+    """Initial delay before the supervisor restarts a failed process; doubles with each failure."""
     restart_backoff_max_s: float = 10.0
-    # How long a request waits for transfer buffers before it gets 503 SlowDown; None: see `cluster.memory`.
+    """Maximum delay before the supervisor restarts a failed process."""
     memory_wait_s: float | None = None
-    scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
-    absent_after_s: float = 900.0  # a daemon's replicas are recreated elsewhere after it is down for 15 minutes
-    chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days
-    verify_after_read_age_s: float = 600.0  # reading a younger object causes only spot checks of its replicas
-    space_age_s: float = 1.0  # how long an API process may cache the metadata revision and the disk list
+    """How long the queue for transfer memory can stall before transfers fail with 503 `SlowDown`; 5 s, or 20 s with
+    little memory."""
+    scrub_interval_s: float = 21600.0
+    """Period in which a member verifies its whole database once; a large database takes longer."""
+    absent_after_s: float = 900.0
+    chunk_scrub_s: float = 1209600.0
+    verify_after_read_age_s: float = 600.0
+    """Age of an object below which a read causes only spot checks of its replicas."""
+    space_age_s: float = 1.0
+    """How long an API process caches the list of disks and the metadata revision."""
 
 
 RENAMED_SETTINGS = {

@@ -12,37 +12,49 @@ _ROLE_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
 
 
 class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An OpenID Connect issuer whose tokens can be exchanged for temporary credentials (AssumeRoleWithWebIdentity).
+    """An OpenID Connect issuer. Its users can exchange their tokens for temporary credentials
+    (AssumeRoleWithWebIdentity), and sign in to the console.
 
-    A token must be for one of the `audiences`. The issuer's keys are read from `jwks_url`, which must use https, or
-    http on this host; the default is the URL that the issuer publishes. `ca_file` has the only CA certificates that are
-    trusted for these requests, and `token_file` has a bearer token for them.
-
-    With `client_id`, the console offers sign-in through this issuer, under the name `label`. A user gets the first of
-    the `roles` in root's account that trusts that user. A confidential client has a `client_secret_file` or a
-    `client_secret`. `redirect_url` is the address that is registered at the issuer, relative to the console's page.
-
-    Instead of a role, each user can get the `policies`, or the policies that the claim `policy_claim` lists. With
-    `user_info`, STS also requests claims from the issuer. `discovery_url` reaches such an issuer at an internal
-    address: the discovery document then provides the issuer's name, and the scopes if `scopes` is empty.
+    Trilith fetches the issuer's public keys every hour, and at most once a minute if a token names an unknown key. A
+    token can have up to 100,000 characters, and must be signed with RS256, PS256, ES256, or their 384-bit or 512-bit
+    variants.
     """
 
     issuer: str
+    """`https://HOST/PATH`, exactly as it appears in the tokens."""
     jwks_url: str = ""
+    """The URL of the issuer's public keys (`http://` only on this host); by default, from the discovery document."""
     audiences: tuple[str, ...]
+    """The client ids to accept in a token's claim `aud` or `azp`; at least one."""
     ca_file: str = ""
+    """A file with the only CAs to trust for this issuer; by default, the CAs trusted for all external services."""
     token_file: str = ""
+    """A file with a bearer token to send when fetching the discovery document and the keys."""
     client_id: str = ""
+    """The console's client id at the issuer, one of `audiences`. Sign-in to the console needs it."""
     client_secret_file: str = ""
+    """A file with the secret of a confidential client, which is read at each sign-in."""
     roles: tuple[str, ...] = ()
+    """Roles of root's account. A user who signs in to the console gets the first one that trusts that user."""
     scopes: tuple[str, ...] = ("email", "profile")
+    """The scopes to request at sign-in, in addition to `openid`."""
     label: str = ""
+    """The issuer's name on the sign-in page; by default, its host name."""
     client_secret: str = ""
+    """The secret of a confidential client."""
     redirect_url: str = ""
+    """The redirect URL that is registered at the issuer, such as `../oauth_callback`; by default, the console's
+    page."""
     policies: tuple[str, ...] = ()
+    """The policies that all users of the issuer get, instead of a role."""
     policy_claim: str = ""
+    """The claim that lists each user's policies, instead of a role."""
     user_info: bool = False
+    """Also reads claims from the UserInfo endpoint; STS requests then need `WebIdentityAccessToken`. Needs `policies`
+    or `policy_claim`."""
     discovery_url: str = ""
+    """An internal URL of the discovery document, which then provides the issuer's name, and the scopes if `scopes` is
+    empty. Needs `policies` or `policy_claim`. With `http://`, anyone on the network can forge a sign-in."""
 
     def __repr__(self) -> str:
         return f"OidcConfig(issuer={self.issuer!r}, audiences={self.audiences!r})"

@@ -22,14 +22,14 @@ _PROXY_URL_FORM = "http://[USER:PASSWORD@]HOST:PORT"
 
 
 class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings for connections to external services: the `proxy` URL, and the hosts and networks that bypass it.
-
-    The files in `ca_folder` contain CA certificates that are trusted in addition to the system's.
-    """
+    """Settings for connections to external services."""
 
     proxy: str = ""
+    """The HTTP proxy: `http://[USER:PASSWORD@]HOST:PORT`."""
     no_proxy: tuple[str, ...] = ()
+    """Destinations that bypass the proxy: hosts, `HOST:PORT`, domains, and networks (for URLs with an IP address)."""
     ca_folder: str = ""
+    """The absolute path of a folder with CA certificates that are trusted in addition to the system's."""
 
     def invalid(self) -> str | None:
         """Return the reason why the section is invalid, or None if it is valid."""

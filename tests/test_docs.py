@@ -3,22 +3,16 @@
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import get_args
 
-import msgspec
 import pytest
 
 from api.cli.monitoring.commands import ALERTS
-from cluster.config import Config
 from cluster.feature_level import LEVEL
-from cluster.limits import GIB, KIB, MIB, RENAMED_SETTINGS, Limits, Timings
-from cluster.local.common_settings import COMMON_SETTINGS
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 PAGES = [*sorted(ROOT.glob("*.md")), *MANUAL]
 PRODUCT = ("api", "chunkd", "cluster", "metaraft", "trilith")
-CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
 
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _FILE = re.compile(r"`((?:api|chaos|chunkd|cluster|docs|metaraft|tests|trilith)/[\w./-]*)`")
@@ -99,53 +93,6 @@ def test_the_architecture_has_one_row_for_each_package() -> None:
     packages = [f"{top}/{file.parent.name}/" for top in tops for file in (ROOT / top).glob("*/__init__.py")]
     assert packages
     assert [package for package in sorted(packages) if listed.count(package) != 1] == []
-
-
-def shown(name: str, value: float | None) -> str:
-    """A default as the page writes it, with the unit in the key's name."""
-    if value is None:
-        return "automatic"
-    if "_bytes" not in name:
-        return f"{value:,.10g} s" if name.endswith("_s") else f"{value:,.10g}"
-    size, unit = next((size, unit) for size, unit in ((GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")) if value % size == 0)
-    return f"{value // size:,g} {unit}{'/s' * ('_per_s' in name)}"
-
-
-@pytest.mark.parametrize("section", [Limits(), Timings()], ids=["limits", "timings"])
-def test_configuration_page_has_every_limit_and_timing_with_its_default(section: Limits | Timings) -> None:
-    rows = [f"| `{name}` | {shown(name, getattr(section, name))} |" for name in section.__struct_fields__]
-    assert [row for row in rows if row not in CONFIGURATION] == []
-
-
-KEYS_IN_FILE = [field for field in msgspec.structs.fields(Config) if field.name not in ("base", "ambiguous_durations")]
-
-
-@pytest.mark.parametrize("field", KEYS_IN_FILE, ids=lambda field: field.name)
-def test_each_section_of_the_configuration_is_described_with_all_its_keys(field: msgspec.structs.FieldInfo) -> None:
-    kind = next(iter(get_args(field.type)), field.type)
-    if not issubclass(kind, msgspec.Struct):
-        assert f"`{field.name}`" in CONFIGURATION
-        return
-    name = f"[{field.name}]"
-    assert name in CONFIGURATION
-    if field.name == "takeover":  # only Trilith writes its keys
-        return
-    page = (ROOT / "docs" / "ldap.md").read_text(encoding="utf-8") if field.name == "ldap" else CONFIGURATION
-    text = "".join(section for section in page.split("\n## ")[1:] if name in section)
-    first_cells = "".join(re.findall(r"^\| (.+?) \|", text, re.MULTILINE))
-    assert [key for key in kind.__struct_encode_fields__ if f"`{key}`" not in first_cells] == []
-
-
-@pytest.mark.parametrize("key", COMMON_SETTINGS)
-def test_configuration_page_explains_a_common_setting_as_the_console_does(key: str) -> None:
-    without_links = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", CONFIGURATION)
-    cells = re.findall(rf"^\| `{key.rpartition('.')[2]}` \|.*\| (.+) \|$", without_links, re.MULTILINE)
-    assert COMMON_SETTINGS[key].meaning in cells
-
-
-def test_configuration_page_has_every_previous_name() -> None:
-    rows = [f"| `{previous}` | `{name}` |" for names in RENAMED_SETTINGS.values() for previous, name in names.items()]
-    assert [row for row in rows if row not in CONFIGURATION] == []
 
 
 def test_each_alert_links_a_section_that_exists() -> None:

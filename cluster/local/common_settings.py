@@ -1,7 +1,7 @@
 """The common settings: those that the web console can change, and that `trilith settings list --explain` explains.
 
 * No common setting names a file, a folder or a listening address, because the console must not reach into a host.
-* Each `meaning` is also the text of the setting's row in docs/configuration.md, which a test checks.
+* Each `meaning` is also the text of the setting's row in docs/reference/settings.md.
 """
 
 from typing import Literal, NamedTuple

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.commands import LISTED_COMMANDS
 from tests.api.cli.listed import listed_commands, listed_options
 from tests.clients.environments import FOLDER, environment
 
@@ -34,14 +33,16 @@ def site(tmp_path_factory):
 
 
 def test_the_site_has_every_page_and_the_help_of_every_option(site):
-    assert len([*site.rglob("index.html")]) == len([*(ROOT / "docs").rglob("*.md")]) + len(LISTED_COMMANDS) + 1
+    assert len([*site.rglob("index.html")]) == len([*(ROOT / "docs").rglob("*.md")])
+    page = (site / "reference/commands/index.html").read_text()
+    shared = page.partition('id="shared-options"')[2].partition("<h2")[0]
     for name, command in listed_commands().items():
-        page = (site / "cli" / name.split()[0] / "index.html").read_text()
-        section = page.partition(f'id="trilith-{name.replace(" ", "-")}"')[2].partition("<h2")[0]
+        section = page.partition(f'id="trilith-{name.replace(" ", "-")}"')[2].partition("<h")[0]
         text = html.unescape(re.sub("<[^>]*>", "", section))
+        helps = text + html.unescape(re.sub("<[^>]*>", "", shared))
         for flag, option in listed_options(command).items():
             assert flag in text, name
-            assert " ".join((option.help or "").replace("`", "").split()) in text, name
+            assert " ".join((option.help or "").replace("`", "").split()) in helps, name
 
 
 def test_no_file_embeds_a_file_of_another_site(site):
@@ -52,7 +53,7 @@ def test_no_file_embeds_a_file_of_another_site(site):
 
 def test_dark_mode_copying_diagrams_and_search_work_without_other_sites(site):
     drawn = [page.parent for page in site.rglob("index.html") if 'class="mermaid"' in page.read_text()]
-    places = ["", "console/", "cli/", "cli/sync/", *(f"{page.relative_to(site)}/" for page in drawn)]
+    places = ["", "use/console/", "reference/commands/", *(f"{page.relative_to(site)}/" for page in drawn)]
     python = environment("console", FOLDER / "console/requirements.txt")
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site.parent)) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

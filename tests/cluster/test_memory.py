@@ -47,7 +47,7 @@ def test_one_user_has_connections_for_the_slow_uploads_that_the_manual_names(mon
 
 
 def test_the_manual_has_the_lowest_limits():
-    page = (Path(__file__).parents[2] / "docs/configuration.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/settings.md").read_text()
     for layout, host in {
         "on one folder": roles(),
         "on four drives": roles(3, 4),

@@ -17,21 +17,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster has a problem with {{ $labels.subject }}. `trilith status` shows the details and the command that fixes it."
-          runbook_url: docs/status.md#findings
+          runbook_url: docs/reference/metrics.md#findings
       - alert: TrilithDriveOrHostFailed
         expr: max without (instance) (trilith_failed{subject=~"folders|hosts"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The drive or the host of {{ $labels.cause }} has failed. `trilith status` shows whether clients are still served, and what to do."
-          runbook_url: docs/status.md#one-cause-one-finding
+          runbook_url: docs/reference/metrics.md#one-cause-one-finding
       - alert: TrilithStatusUnknown
         expr: min without (subject) (max without (instance) (trilith_subject_known)) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Parts of the cluster status cannot be read, so their alerts cannot fire. `trilith status` lists those parts and the cause.
-          runbook_url: docs/status.md#unknown
+          runbook_url: docs/reference/metrics.md#unknown
       - alert: TrilithApiDown
         expr: (up{job=~"trilith.*"} == 0 or trilith_api_up == 0) unless on (job) trilith_failed{subject="hosts"}
         for: 2m

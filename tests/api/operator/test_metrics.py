@@ -1,9 +1,7 @@
 """`GET /metrics`: what it counts, in which formats, and who may read it."""
 
 import base64
-import re
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,31 +14,13 @@ from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.metrics.token import PREFIX, derive_metrics_tokens
 from api.runtime.http.counters import DURATIONS_S, RequestCounters
 from cluster.config import MetricsConfig
-from cluster.errors import Unavailable
-from cluster.identity import NodeIdentity, make_ca, make_token_file, write_cluster_keys
-from cluster.memory import memory_budget
+from cluster.identity import NodeIdentity, make_token_file, write_cluster_keys
 from cluster.sealing import ClusterKeys
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.backups import (
-    BackupProgress,
-    BackupSchedule,
-    ReportBackup,
-    SetBackupSchedule,
-    StartBackup,
-)
-from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.replication import SetReplication
-from metaraft.protocol.commands.targets import SetTarget
-from metaraft.protocol.iam.rates import Rates
-from metaraft.protocol.messages import MemberStatus, MirrorStatus
-from metaraft.protocol.model import ErasureCoded
-from metaraft.protocol.replication import ReplicationRuleSet
-from metaraft.protocol.targets import Target
+from tests.api.operator.all_metrics import cluster_families
 from tests.api.operator.scraping import samples, scrape, value
 from tests.api.protocols.rest.bodies import LARGE, SMALL
 from tests.api.users import operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
-from tests.metaraft import memory_member
 from tests.polling import until
 
 
@@ -114,66 +94,11 @@ async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
         assert value(found, "trilith_cluster_state", state="degraded") == 1
 
 
-async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
-    monkeypatch.setattr(memory_budget, "limit", 1 << 30)
-    monkeypatch.setattr(memory_budget, "host_bytes", 1 << 29)
-    monkeypatch.setattr(
-        memory_member,
-        "MemberStatus",
-        partial(MemberStatus, mirror=MirrorStatus("current"), database_bytes=1, map_bytes=2),
-    )
-    page = (Path(__file__).parents[3] / "docs" / "status.md").read_text("utf-8")
-    table = page.partition("## Metrics\n")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| (`.+?`) \| (.*?) \|", table, re.MULTILINE)
-    described = {
-        f"trilith_{name.strip('`')}": set(re.findall(r"`(\w+)`", labels))
-        for names, labels in rows
-        for name in names.split(", ")
-    }
-    async with running_cluster(metrics=MetricsConfig(buckets=("default",)), stewards=1) as cluster:
-        await cluster.get("/objects/none")
-        await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
-        cluster.apps.rates.count_bytes(("user", "ann"), Rates(bytes_per_s=1), 1000)
-        with pytest.raises(Unavailable):
-            cluster.apps.rates.check_bandwidth_backlog(("user", "ann"))
-        await cluster.apps.meta.commit(
-            CreateBucket("coded", "root", ErasureCoded(2, 1)), deadline=trio.current_time() + 60
-        )
-        rule = b'{"id": "a", "target": "hook", "events": ["s3:ObjectAcl:Put"]}'
-        for path, body in (
-            ("/targets", b'{"name": "hook", "url": "http://127.0.0.1:1"}'),
-            ("/notifications/default", rule),
-            ("/edges", b'{"name": "near"}'),
-            ("/standbys", b'{"name": "far"}'),
-        ):
-            await cluster.call("POST", path, body, app=cluster.apps.operator)
-        await cluster.apps.meta.commit(SetTarget(Target("far", "s3", "")), deadline=trio.current_time() + 60)
-        await cluster.call("PUT", "/buckets/coded/versioning", b'{"versioning": "enabled"}')
-        rules = SetReplication("coded", ReplicationRuleSet(b"", ("far",), ()))
-        await cluster.apps.meta.commit(rules, deadline=trio.current_time() + 60)
-        meta, start = MetaCalls(cluster.apps.meta, cluster.config.timings), StartBackup("/b", "host", full=True)
-        await meta.commit(ReportBackup("/b", (await meta.commit(start)).revision, BackupProgress(), ended=True))
-        for command in (start, SetBackupSchedule("/b", BackupSchedule(86400))):
-            await meta.commit(command)
-        await cluster.apps.status.poll()
-        make_ca(Path(cluster.config.base, "tls"), "test")
-        await cluster.start("steward-1")
-        found: dict[str, set[str]] = {}
-        of_steward = ("repair_active", "worker_success_timestamp_seconds", "garbage_oldest_due_seconds")
-        with trio.fail_after(60):
-            while not all(f"trilith_{name}" in found for name in of_steward):
-                text = (await operator(cluster, "GET", "/metrics")).body.decode()
-                found = {}
-                for family in parse_text(text):
-                    name = f"{family.name}_total" if family.type == "counter" else family.name
-                    for sample in family.samples:
-                        found.setdefault(name, set()).update(sample.labels.keys() - {"le"})
-    unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
-    unseen |= {"trilith_worker_error_timestamp_seconds", "trilith_host_round_trip_seconds"}
-    unseen |= {"trilith_growth_bytes_per_day", "trilith_full_in_seconds", "trilith_failed"}
-    unseen |= {f"trilith_standby_{name}" for name in ("lag_seconds", "lag_bytes", "received_bytes_total")}  # none runs
-    assert found.keys() | unseen == described.keys()
-    assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
+async def test_each_metric_has_a_value_once_there_is_something_to_measure() -> None:
+    empty = {name.removeprefix("trilith_") for name, family in (await cluster_families()).items() if not family.samples}
+    unseen = {"http_refused_total", "disk_scrubbed_timestamp_seconds", "worker_error_timestamp_seconds", "failed"}
+    unseen |= {"host_round_trip_seconds", "growth_bytes_per_day", "full_in_seconds"}
+    assert empty == unseen | {"standby_lag_seconds", "standby_lag_bytes", "standby_received_bytes_total"}
 
 
 async def test_the_accept_header_chooses_the_format() -> None:

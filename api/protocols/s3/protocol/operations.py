@@ -1,4 +1,4 @@
-"""The table of S3 operations. Routing (`api.protocols.s3.protocol.routing`), access control and the compatibility page
+"""The table of S3 operations. Routing (`api.protocols.s3.protocol.routing`), access control and the reference page
 are derived from it. Source: Amazon S3 API reference, 'Actions'."""
 
 from functools import partial

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.shell.man import CLUSTER_SELECTION_ORDER, _escape_roff
 
-COMMANDS_PAGE = Path(__file__).parents[4] / "docs" / "commands.md"
+COMMANDS_PAGE = Path(__file__).parents[4] / "docs/reference/commands.md"
 
 
 def test_the_manual_page_has_all_commands_and_no_warnings(tmp_path: Path) -> None:

@@ -1,21 +1,18 @@
-"""Writes `docs/compatibility.md` from the table of S3 operations and the requests of passing tests.
+"""Checks that the tests cover the table of S3 operations: `python -m tests.s3_coverage`.
 
 It runs the tests of the S3 API and records each request: operation, parameters, headers and response. Requests of
-failing tests do not count, and those of hostile tests only show that there is one. `make compatibility` runs this; it
-fails if the table has an operation, parameter, header or error that no test covers.
+failing tests do not count, and those of hostile tests only show that there is one. It fails if the table has an
+operation, parameter, header or error that no test covers.
 """
 
 import sys
-import textwrap
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from api.protocols.s3.dialect import S3Dialect
-from api.protocols.s3.protocol import operations
 from api.protocols.s3.protocol.address import resolve_bucket_and_key
 from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -23,7 +20,6 @@ from api.protocols.s3.protocol.routing import route
 from api.runtime.http.messages import Request, Response, parse_query
 from cluster.errors import TrilithError
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"
 TESTS = (
     "tests/api/protocols/s3",
     "tests/api/core/classes/test_s3.py",
@@ -40,48 +36,6 @@ TESTS = (
 )
 MARKERS = "not long and not probe and not clients"
 HOSTILE = "tests/api/protocols/s3/test_hostile.py"
-
-GROUPS = {
-    "properties": operations._METADATA,
-    "digests": operations._DIGESTS,
-    "conditions": operations._CONDITIONS,
-    "copy-source": operations._SOURCE,
-    "document-errors": operations._DOCUMENT_ERRORS,
-    "property-errors": operations._METADATA_ERRORS,
-    "version-errors": operations._VERSION_ERRORS,
-}
-"""Headers and errors that many operations share. The page lists each group once."""
-
-INTRODUCTION = """\
-Trilith implements {full} S3 operations. Another {none} operations concern settings that Trilith does not have, and
-report that there is none. The remaining {absent} are refused with 501 `NotImplemented`. [S3 API](s3.md) describes the
-behaviour that all operations share.
-
-Trilith refuses, and never ignores, a request for dual-layer encryption, event holds, MFA delete, or a storage class
-that the cluster does not have.
-
-Some implemented operations differ from Amazon S3:
-
-* A copy of a multipart object keeps the ETag of its source, such as `...-2`. Amazon S3 returns the MD5 of all bytes.
-  Trilith does not compute that MD5, because a copy references the stored chunks without reading them.
-* In an upload with a COMPOSITE checksum, Trilith accepts a part without a checksum, and computes it. Amazon S3 refuses
-  such a part.
-* Trilith supports `If-None-Match` with an ETag on a PUT, and `If-Match` with a `versionId` on a DELETE. Amazon S3
-  returns 501 for both.
-* The CORS rules and the tags of a bucket have an ETag, which is `"none"` if they are absent. Their changes honour
-  `If-Match`.
-* A new bucket has `BlockPublicPolicy` and `RestrictPublicBuckets` off. Amazon S3 blocks all public access by default.
-* A bucket without a [default encryption](s3.md#encryption) stores objects in plain. Amazon S3 encrypts all objects.
-* A restore from an [archive](classes.md#archives) is complete when it is answered.
-* The destination of a rule for [notifications](notifications.md#rules-by-s3-clients) or
-  [replication](replication.md#set-rules-with-s3-clients) is a target that an operator has added to the cluster.
-  EventBridge, `ReplicationTime` and `ReplicaModifications` are refused.
-
-`make compatibility` generates this page from `api/protocols/s3/protocol/operations.py` and from a run of the tests,
-so do not edit it. The page lists a parameter or a header only if a passing test has sent it in a successful request.
-It lists an error only if a passing test has received it. Each operation is also tested with hostile input, in
-`tests/api/protocols/s3/test_hostile.py`. The headers and errors that all operations share, for signatures,
-authorization and limits, have separate tests and are not listed."""
 
 
 class Sent(NamedTuple):
@@ -203,66 +157,9 @@ def gaps(seen: Iterable[tuple[str, Sent]]) -> list[str]:
     return [f"{name}: no test has {', '.join(words)}" for name, words in missing.items() if words]
 
 
-def page(seen: Iterable[tuple[str, Sent]]) -> str:
-    """The page as Markdown."""
-    requests = list(seen)
-    full = [operation for operation in OPERATIONS if operation.support == "full"]
-    none = [operation for operation in OPERATIONS if operation.support == "none configured"]
-    absent = [operation for operation in OPERATIONS if operation.support == "not implemented"]
-    lines = [
-        "# S3 compatibility",
-        "",
-        INTRODUCTION.format(full=len(full), none=len(none), absent=len(absent)),
-        "",
-        "A name in italics stands for one of these groups:",
-        "",
-        *(_item(f"*{group}*", _quoted(names)) for group, names in GROUPS.items()),
-        "",
-        "## Operations",
-        "",
-        *(line for operation in full for line in _section(Coverage(operation, requests))),
-        "## Configurations that cannot be set",
-        "",
-        "These operations respond as Amazon S3 does for a bucket or an object without that configuration.",
-        "",
-        "| operation | response |",
-        "|---|---|",
-        *(f"| {operation.name} | {operation.none or 'nothing to remove: 204'} |" for operation in none),
-        "",
-        "## Not implemented",
-        "",
-        *(f"- {operation.name}" for operation in absent),
-        "",
-    ]
-    return "\n".join(lines)
-
-
-def _section(coverage: Coverage) -> list[str]:
-    lists = {"Parameters": coverage.parameters, "Headers": coverage.headers, "Errors": coverage.errors}
-    items = (_item(title, _grouped(names)) for title, names in lists.items() if names)
-    return [f"### {coverage.operation.name}", "", *items, ""]
-
-
-def _quoted(names: Iterable[str]) -> str:
-    return ", ".join(f"`{name}`" for name in names)
-
-
-def _grouped(names: Iterable[str]) -> str:
-    text = _quoted(names)
-    for group, members in GROUPS.items():
-        text = text.replace(_quoted(members), f"*{group}*")
-    return text
-
-
-def _item(title: str, text: str) -> str:
-    return textwrap.fill(f"* {title}: {text}", 120, subsequent_indent="  ", break_on_hyphens=False)
-
-
 def main() -> int:
-    """Run the tests and write the page; pytest's exit code, or 1 if they do not cover the whole table."""
+    """Run the tests; pytest's exit code, or 1 if they do not cover the whole table."""
     recorder, code = record()
-    PAGE.parent.mkdir(exist_ok=True)
-    PAGE.write_text(page(recorder.passed()), encoding="utf-8")
     found = gaps(recorder.passed())
     sys.stderr.writelines(f"{gap}\n" for gap in found)
     return code or int(bool(found))

@@ -1,0 +1,251 @@
+"""Writes the generated part of the pages in docs/reference: `make reference`, or `python -m tests.reference [PAGE]...`.
+
+Each page has one generated part, between `BEGIN` and `END`. The text around it is written by hand. The descriptions
+come from the code: help texts, docstrings, and the help of the metrics. `tests/test_reference.py` fails if a page is
+stale.
+"""
+
+import ast
+import inspect
+import json
+import re
+import sys
+import textwrap
+from collections import Counter, defaultdict
+from contextlib import redirect_stderr, redirect_stdout
+from io import StringIO
+from itertools import pairwise
+from pathlib import Path
+from typing import get_args
+
+import click
+import msgspec
+import trio
+
+from api.cli.commands import HELP_SECTIONS
+from api.cli.main import main
+from api.protocols.rest import errors as rest_errors
+from api.protocols.s3.protocol import errors as s3_errors
+from api.protocols.s3.protocol import operations
+from cluster.config import Config
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
+from cluster.exit_codes import CommandExit, RoleExit
+from cluster.limits import GIB, KIB, MIB, RENAMED_SETTINGS
+from cluster.local.common_settings import COMMON_SETTINGS
+from tests.api.operator.all_metrics import cluster_families, edge_families
+from tests.s3_coverage import parameters_of
+
+FOLDER = Path(__file__).parents[1] / "docs" / "reference"
+BEGIN = "<!-- `make reference` generates the following from the code. -->"
+END = "<!-- End of the generated part. -->"
+
+SHARED_OPTION_USES_MIN = 20
+"""An option that so many commands have, with the same help, is described only once."""
+
+INTERNAL_SETTINGS = ("format", "cluster_id", "founding_level", "founders", "takeover", "base", "ambiguous_durations")
+"""The fields of `Config` that only Trilith sets."""
+
+S3_GROUPS = {
+    "properties": operations._METADATA,
+    "digests": operations._DIGESTS,
+    "conditions": operations._CONDITIONS,
+    "copy-source": operations._SOURCE,
+    "document-errors": operations._DOCUMENT_ERRORS,
+    "property-errors": operations._METADATA_ERRORS,
+    "version-errors": operations._VERSION_ERRORS,
+}
+"""Headers and errors that many S3 operations share. The page lists each group once."""
+
+
+def commands():
+    root = click.Context(main, info_name="trilith")
+    tops = {name: list(contexts(root, name)) for section in HELP_SECTIONS.values() for name in section}
+    uses = Counter(row for top in tops.values() for context in top for row in options(context))
+    shared = sorted(row for row, count in uses.items() if count >= SHARED_OPTION_USES_MIN)
+    yield "## Shared options"
+    yield table(("option", "meaning"), [*options(root), *shared])
+    for title, section in HELP_SECTIONS.items():
+        yield f"## {title}"
+        summaries = {name: escaped(tops[name][0].command.get_short_help_str(200)) for name in section}
+        yield table(("command", "task"), [(f"[`{name}`](#trilith-{name})", text) for name, text in summaries.items()])
+        for context in (context for name in section for context in tops[name]):
+            command, rows = context.command, options(context)
+            yield f"{'###' if context.parent is root else '####'} {context.command_path}"
+            yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
+            yield from paragraphs(command.help)
+            yield table(("option", "meaning"), [row for row in rows if row not in shared])
+            yield item("Shared options", ", ".join(row[0] for row in rows if row in shared)).removeprefix("* ")
+            yield from paragraphs(command.epilog)
+
+
+def contexts(parent, name):
+    """Yield the context of a command, and those of all commands below it."""
+    yield (context := click.Context(parent.command.get_command(parent, name), parent, name))
+    for verb in context.command.list_commands(context) if isinstance(context.command, click.Group) else ():
+        yield from contexts(context, verb)
+
+
+def options(context):
+    records = (one.get_help_record(context) for one in context.command.params if isinstance(one, click.Option))
+    return [(f"`{flags}`", escaped(text)) for flags, text in filter(None, records)]
+
+
+def settings():
+    fields = [field for field in msgspec.structs.fields(Config) if field.name not in INTERNAL_SETTINGS]
+    kinds = {field.name: next(iter(get_args(field.type)), field.type) for field in fields}
+    sections = [field for field in fields if issubclass(kinds[field.name], msgspec.Struct)]
+    yield "## Top-level keys"
+    yield settings_table(Config, [field for field in fields if field not in sections], "")
+    for field in sections:
+        kind = kinds[field.name]
+        yield f"## `[{field.name}]`" if kind is field.type else f"## `[[{field.name}]]`"
+        yield from paragraphs(kind.__doc__)
+        yield settings_table(kind, msgspec.structs.fields(kind), f"{field.name}.")
+    yield "## Old key names"
+    yield "Trilith still accepts these older names. A file must not contain both the old and the current name of a key."
+    renamed = [(f"`{old}`", f"`{new}`") for names in RENAMED_SETTINGS.values() for old, new in names.items()]
+    yield table(("old name", "current name"), renamed)
+
+
+def settings_table(kind, fields, section):
+    """The table of some fields of a section. Raises KeyError for a setting without a description."""
+    meanings = field_docstrings(kind)
+    for key, setting in COMMON_SETTINGS.items():
+        if key == section + (name := key.rpartition(".")[2]):
+            meanings[name] = f"{setting.meaning[0].upper()}{setting.meaning[1:]}."
+    rows = [(f"`{field.name}`", default_of(field, section), escaped(meanings[field.name])) for field in fields]
+    return table(("key", "default", "meaning"), rows)
+
+
+def field_docstrings(kind):
+    """The docstring of each field of a class that has one."""
+    body = ast.parse(inspect.getsource(kind)).body[0].body
+    pairs = pairwise(body)
+    return {a.target.id: b.value.value for a, b in pairs if isinstance(a, ast.AnnAssign) and isinstance(b, ast.Expr)}
+
+
+def default_of(field, section):
+    """The default of a setting, in the unit that the setting's name gives."""
+    name, value = field.name, field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+    if value is msgspec.NODEFAULT:
+        return "required"
+    if value in (None, "", (), {}):
+        common = COMMON_SETTINGS.get(section + name)
+        return common.unset if common else "automatic" if value is None else "none"
+    if isinstance(value, bool | str | tuple):
+        return f"`{json.dumps(value)}`"
+    if "_bytes" in name and value:
+        units, per = {"GiB": GIB, "MiB": MIB, "KiB": KIB}, "/s" * ("_per_s" in name)
+        return next(f"{value // size:,} {unit}{per}" for unit, size in units.items() if value % size == 0)
+    if name.endswith("_s") and value:
+        unit, size = next(((u, s) for u, s in (("d", 86400), ("h", 3600), ("min", 60)) if value % s == 0), ("s", 1))
+        return f"{value / size:g} {unit}"
+    return f"{value:,g}"
+
+
+def metrics():
+    of_cluster = trio.run(cluster_families)
+    of_edge = {name: family for name, family in edge_families().items() if name not in of_cluster}
+    for title, found in (("a cluster", of_cluster), ("an edge", of_edge)):
+        yield f"### Metrics of {title}"
+        rows = [
+            (f"`{name}`", one.type, quoted(one._labelnames), escaped(one.documentation)) for name, one in found.items()
+        ]
+        yield table(("metric", "type", "labels", "meaning"), sorted(rows))
+
+
+def errors():
+    yield "## Kinds of errors"
+    rows = [
+        (one.kind.replace("_", " "), rest_errors.KIND_STATUS[one.kind], f"`{s3_code}`", escaped(one.__doc__))
+        for one in (Refused, Unavailable, OutcomeUnknown, Corrupt)
+        for s3_code in [s3_errors.s3_error_code(one("", ""))]
+    ]
+    yield "The status and the S3 code in this table apply to each error that the tables below do not list."
+    yield table(("kind", "status", "S3 code", "meaning"), rows)
+    for title, statuses in (("REST API", rest_errors.STATUS), ("S3 API", s3_errors.STATUS)):
+        yield f"## Codes of the {title}"
+        yield table(("status", "codes"), codes_by_value(statuses))
+    yield "S3 clients see some of Trilith's codes under the name that S3 has for them:"
+    yield table(("S3 code", "Trilith's codes"), [(f"`{a}`", b) for a, b in codes_by_value(s3_errors.S3_CODES)])
+    yield "## Exit codes"
+    for subject, codes in (("the `trilith` command", CommandExit), ("a process of the cluster", RoleExit)):
+        comments = dict(re.findall(r"= (\d+)  # (?:EX_\w+: )?(.+)", inspect.getsource(codes)))
+        yield table((f"exit code of {subject}", "meaning"), [(code, comments[str(code)]) for code in sorted(codes)])
+
+
+def codes_by_value(mapping):
+    groups = defaultdict(list)
+    for code, value in sorted(mapping.items()):
+        groups[value].append(code)
+    return [(value, quoted(codes)) for value, codes in sorted(groups.items())]
+
+
+def s3_operations():
+    def with_support(support):
+        return [each for each in operations.OPERATIONS if each.support == support]
+
+    yield "## Operations"
+    yield f"Trilith implements {len(with_support('full'))} operations. A name in italics stands for a group:"
+    yield "\n".join(item(f"*{group}*", quoted(names)) for group, names in S3_GROUPS.items())
+    for each in with_support("full"):
+        yield f"### {each.name}"
+        lists = {"Parameters": parameters_of(each), "Headers": each.understood, "Errors": each.errors}
+        yield "\n".join(item(title, grouped(names)) for title, names in lists.items() if names)
+    yield "## Configurations that cannot be set"
+    yield "These operations respond as Amazon S3 does for a bucket or an object without that configuration."
+    responses = [(each.name, each.none or "nothing to remove: 204") for each in with_support("none configured")]
+    yield table(("operation", "response"), responses)
+    yield "## Not implemented"
+    yield "These operations are refused with 501 `NotImplemented`."
+    yield "\n".join(f"* {each.name}" for each in with_support("not implemented"))
+
+
+def grouped(names):
+    text = quoted(names)
+    for group, members in S3_GROUPS.items():
+        text = text.replace(quoted(members), f"*{group}*")
+    return text
+
+
+def quoted(names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def item(title, text):
+    return text and textwrap.fill(f"* {title}: {text}", 120, subsequent_indent="  ", break_on_hyphens=False)
+
+
+def table(head, rows):
+    """A Markdown table, or nothing if it has no rows. A `|` in a code span becomes a slash, because GitHub needs it
+    escaped and the website would show that escape."""
+    lines = [head, ["---"] * len(head), *rows] if rows else []
+    return "\n".join(f"| {' | '.join(str(cell).replace('|', '/') for cell in line)} |" for line in lines)
+
+
+def paragraphs(text):
+    """Yield the paragraphs of a help text as Markdown. As in click, one that begins with \\b keeps its line breaks."""
+    for one in inspect.cleandoc(text or "").split("\n\n"):
+        yield f"```text{one[1:]}\n```" if one.startswith("\b") else escaped(one)
+
+
+def escaped(text):
+    """Put a text on one line, and escape its Markdown characters outside `code` spans."""
+    special = r"(`[^`]*`)|[\\*<&|]|^[#>]|\](?=[(\[])|(?<!\w)_|_(?!\w)"
+    return re.sub(special, lambda found: found[1] or f"&#{ord(found[0])};", " ".join(text.split()))
+
+
+PAGES = {"commands": commands, "settings": settings, "metrics": metrics, "errors": errors}
+PAGES |= {"s3-operations": s3_operations}
+
+
+def current_text(name):
+    """The text that a page must have."""
+    head, _, rest = (FOLDER / f"{name}.md").read_text("utf-8").partition(BEGIN)
+    return head + "\n\n".join([BEGIN, *filter(None, PAGES[name]()), END]) + rest.rpartition(END)[2]
+
+
+if __name__ == "__main__":
+    for page in sys.argv[1:] or PAGES:
+        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):  # the log of the cluster that has the metrics
+            (FOLDER / f"{page}.md").write_text(current_text(page), "utf-8")
