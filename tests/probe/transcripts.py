@@ -92,7 +92,7 @@ class Terminal(ExitStack):
 
     def type(self, step: Step) -> None:
         """Run one command of a page, and compare its output. With several hosts: `terminals[step.host].type(step)`."""
-        command, shown = self._replaced(step.command), self._replaced(step.shown)
+        command, shown = self.replaced(step.command), self.replaced(step.shown)
         if _SERVING.search(command):
             self.stop_server()
             self.run(f"{command} > {self._outputs}/server 2>&1 & SERVER_PID=$!")
@@ -119,7 +119,7 @@ class Terminal(ExitStack):
         self.run('[ -z "$SERVER_PID" ] || { kill $SERVER_PID; wait $SERVER_PID; }; SERVER_PID=')
         (self._outputs / "server").unlink(missing_ok=True)
 
-    def _replaced(self, text: str) -> str:
+    def replaced(self, text: str) -> str:
         if not self.replace:
             return text
         longest_first = sorted(self.replace, key=len, reverse=True)
