@@ -33,7 +33,7 @@ async def store_objects(target: TargetBucket, nodes: Nodes, sizes: Sequence[int]
 
 
 async def replace_disk(roles: ClusterProcesses) -> None:
-    """Replace the disk of the first chunk daemon with an empty disk, as docs/disks.md describes."""
+    """Replace the disk of the first chunk daemon with an empty disk, as docs/run/drives.md describes."""
     node = roles.config.chunkd[0]
     directory = roles.config.path(node.directory)
     await trio.to_thread.run_sync(roles.stop, node.name)

@@ -1,4 +1,4 @@
-"""nginx and HAProxy with the files of docs/examples, in front of a cluster (docs/tls.md).
+"""nginx and HAProxy with the files of docs/examples, in front of a cluster (docs/run/tls.md).
 
 The tests change only what an installation changes: addresses, host names and paths. The first two hosts of a file are
 the cluster's API process. The third host refuses connections, so each test also runs with a host that is down.

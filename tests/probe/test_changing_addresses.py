@@ -21,7 +21,7 @@ from tests.replicas import replicas_below
 
 pytestmark = pytest.mark.probe
 
-MANUAL = Path(__file__).parents[2] / "docs/changing-hosts.md"
+MANUAL = Path(__file__).parents[2] / "docs/run/hosts.md"
 BUCKETS = ("coded", "encrypted", "locked", "snapshotted")
 
 

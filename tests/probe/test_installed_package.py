@@ -117,7 +117,7 @@ def test_another_program_imports_only_our_small_start_module_and_what_python_nee
 
 def test_the_only_installed_benchmark_is_that_of_the_manual_and_it_runs(installed):
     listed = run(installed, "trilith", "chaos", "measure", "--help").partition("Commands:\n")[2]
-    pages = " ".join(page.read_text("utf-8") for page in (ROOT / "docs").glob("*.md"))
+    pages = " ".join(page.read_text("utf-8") for page in (ROOT / "docs/run").glob("*.md"))
     assert {*re.findall(r"^  (\S+)", listed, re.MULTILINE)} == {*re.findall(r"chaos\s+measure\s+([a-z-]+)", pages)}
     table = run(installed, "trilith", "chaos", "measure", "scaling", "sizes", "--sizes=1K", "--seconds=0.1")
     assert "ms/request" in table

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.simulated
 
 
 def distribute(whole, servers):
-    """Make the folder of each host as docs/hosts.md describes, with the files of its own nodes."""
+    """Make the folder of each host as docs/run/hosts.md describes, with the files of its own nodes."""
 
     def moved(nodes):
         pairs = zip(nodes, servers, strict=True)

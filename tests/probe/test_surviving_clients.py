@@ -1,4 +1,4 @@
-"""The README's three hosts under one name, and clients on a fourth machine, with the recipes of docs/failover.md."""
+"""Three hosts under one name, and clients on a fourth machine, with the recipes of docs/run/hosts.md."""
 
 import os
 import re
@@ -18,8 +18,8 @@ from tests.seeded import random_bytes
 pytestmark = pytest.mark.probe
 
 ROOT = Path(__file__).parents[2]
-SETTINGS = dict(re.findall(r"\| (boto3|rclone) \| `(.*)` \|", (ROOT / "docs/failover.md").read_text()))
-URL, NAME = re.search(r"--public-url (https://([\w.]+):9000)", (ROOT / "README.md").read_text()).groups()
+SETTINGS = dict(re.findall(r"\| (boto3|rclone) \| `(.*)` \|", (ROOT / "docs/run/hosts.md").read_text()))
+URL, NAME = re.search(r"--public-url (https://([\w.]+):9000)", (ROOT / "docs/run/hosts.md").read_text()).groups()
 FLOATING = host_address(10)
 
 BOTO3 = f"""

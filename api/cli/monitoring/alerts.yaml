@@ -72,7 +72,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The member {{ $labels.member }} refuses commands or is corrupt. `trilith status` shows why. Free up space on its drive, or replace the member.
-          runbook_url: docs/disks.md#full-disks
+          runbook_url: docs/run/drives.md#full-disks
       - alert: TrilithMirrorNotCurrent
         expr: >-
           max without (instance, state) (trilith_mirror_state{state="failed"}) == 1
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The member {{ $labels.member }} has no up-to-date mirror of the metadata. Free up space on the disk that `trilith status` shows, or replace that disk.
-          runbook_url: docs/members.md#mirrors
+          runbook_url: docs/run/hosts.md#mirrors
       - alert: TrilithLeaderChanges
         expr: max without (instance) (changes(trilith_leader_term[1h])) > 5
         labels: {severity: warning}
@@ -111,14 +111,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Garbage collection is more than a day behind, so the space of deleted objects is not freed. `trilith status` lists the disks that it is waiting for.
-          runbook_url: docs/capacity.md#when-space-is-freed
+          runbook_url: docs/run/capacity.md#when-space-is-freed
       - alert: TrilithScrubBehind
         expr: max without (instance) (trilith_disk_scrub_late_seconds) > 172800
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The scrub of a disk is more than two days behind, so corrupt replicas are found late. Add disks, or raise timings.chunk_scrub_s.
-          runbook_url: docs/disks.md#bit-rot-and-self-healing
+          runbook_url: docs/run/drives.md#bit-rot-and-self-healing
       - alert: TrilithSnapshotsLate
         expr: >-
           max without (instance) (trilith_snapshots_late_seconds) > 300
@@ -205,7 +205,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The quota of {{ $labels.kind }} {{ $labels.name }} is nearly full. Raise it, or delete objects.
-          runbook_url: docs/quotas.md#when-a-quota-is-reached
+          runbook_url: docs/run/capacity.md#quotas
       - alert: TrilithDiskDown
         expr: >-
           max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
@@ -231,14 +231,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith disk add`."
-          runbook_url: docs/disks.md#add-a-disk
+          runbook_url: docs/run/drives.md#add-a-drive
       - alert: TrilithDatabaseNearlyFull
         expr: max without (instance) (trilith_member_database_bytes / trilith_member_map_bytes) > 0.75
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The database of member {{ $labels.member }} is close to its size limit, at which writes are refused. Raise `limits.map_bytes`.
-          runbook_url: docs/members.md#a-full-database
+          runbook_url: docs/run/capacity.md#a-full-database
       - alert: TrilithMemberSpaceRunsOut
         expr: >-
           min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)
@@ -247,7 +247,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The drive of member {{ $labels.member }} will be full within four days, and writes will then be refused. Free up space on the drive, or move the member.
-          runbook_url: docs/disks.md#full-disks
+          runbook_url: docs/run/drives.md#full-disks
       - alert: TrilithRepairStalls
         expr: >-
           max without (instance) (trilith_under_replicated_chunks) > 0
@@ -256,7 +256,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} chunks are under-replicated, and repair is making no progress. Start the disks and the steward that `trilith status` lists as down, or add a disk."
-          runbook_url: docs/disks.md#bit-rot-and-self-healing
+          runbook_url: docs/run/drives.md#bit-rot-and-self-healing
       - alert: TrilithReplicasCrowded
         expr: max without (instance) (trilith_crowded_chunks + trilith_wrong_zone_disks) > 0
         for: 1h
@@ -270,7 +270,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.disk }} has {{ $value }} corrupt replicas that have not been repaired. Check the disk, and replace it if it has errors."
-          runbook_url: docs/disks.md#bit-rot-and-self-healing
+          runbook_url: docs/run/drives.md#bit-rot-and-self-healing
       - alert: TrilithErrors
         expr: >-
           sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total{status=~"5.."}[5m]))
@@ -310,4 +310,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}. Renew it; the processes load the new certificate automatically."
-          runbook_url: docs/network.md#certificates
+          runbook_url: docs/run/tls.md#give-trilith-a-certificate
