@@ -61,8 +61,10 @@ def commands():
     root = click.Context(main, info_name="trilith")
     tops = {name: list(contexts(root, name)) for section in HELP_SECTIONS.values() for name in section}
     uses = Counter(row for top in tops.values() for context in top for row in options(context))
-    shared = sorted(row for row, count in uses.items() if count >= SHARED_OPTION_USES_MIN)
+    frequent = [row for row, count in uses.most_common() if count >= SHARED_OPTION_USES_MIN]
+    shared = sorted(dict(reversed(frequent)).items())  # for each option, the help that most commands give it
     yield "## Shared options"
+    yield "The first two options stand before the command. Each command below says which of the others it accepts."
     yield table(("option", "meaning"), [*options(root), *shared])
     for title, section in HELP_SECTIONS.items():
         yield f"## {title}"
@@ -71,7 +73,8 @@ def commands():
         for context in (context for name in section for context in tops[name]):
             command, rows = context.command, options(context)
             yield f"{'###' if context.parent is root else '####'} {context.command_path}"
-            yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
+            if not isinstance(command, click.Group):
+                yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
             yield from paragraphs(command.help)
             yield table(("option", "meaning"), [row for row in rows if row not in shared])
             yield item("Shared options", ", ".join(row[0] for row in rows if row in shared)).removeprefix("* ")
