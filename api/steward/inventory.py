@@ -1,6 +1,11 @@
 """Writes the inventory reports that are due. Inventories are served round-robin, one file each.
 
 The worker does not poll: the query for running jobs also returns when an inventory is due.
+
+A report reads a snapshot `auto-inventory-...`, which is removed at its end. The position is saved after each file, so
+another steward can continue. A report waits up to an hour for unavailable disks or members, and fails at once for a
+missing permission or an exceeded quota. A scheduled report that fails before its first file is retried after an hour.
+Of two reports in the same minute, the second replaces the manifest of the first.
 """
 
 import time

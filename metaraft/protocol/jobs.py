@@ -1,5 +1,5 @@
-"""Data types for restore, clone and rename jobs: their scope and their progress. docs/jobs.md has the rules that users
-see."""
+"""Data types for restore, clone and rename jobs: their scope and their progress. docs/use/snapshots.md has
+the rules that users see."""
 
 from typing import ClassVar, Literal
 

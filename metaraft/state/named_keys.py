@@ -9,6 +9,8 @@ Rules:
   that has read an object just before its key was rewrapped still finds the version.
 * Each change of a key increments the access revision, so it takes effect immediately in all processes that have cached
   the key.
+* A retention that was shortened or bypassed may block a removal until its original date, while other objects with a
+retention use the key. A version that is only in a snapshot still uses its key, with the retention that it had.
 """
 
 from msgspec.structs import replace

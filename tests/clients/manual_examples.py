@@ -1,9 +1,9 @@
-"""The examples of `docs/clients.md`."""
+"""The examples of `docs/use/clients.md`."""
 
 import re
 from pathlib import Path
 
-PAGE = (Path(__file__).parents[2] / "docs" / "clients.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/use/clients.md").read_text(encoding="utf-8")
 
 
 def example(heading: str) -> str:

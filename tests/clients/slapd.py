@@ -1,5 +1,6 @@
 """Debian's OpenLDAP server on loopback, with TLS, some people and their groups."""
 
+import re
 import socket
 import subprocess
 import tomllib
@@ -23,7 +24,9 @@ GROUPS = {
     "guests": ["eve"],
     "C# a=b": ["ann"],
 }
-MANUAL = (Path(__file__).parents[2] / "docs/ldap.md").read_text().split("```")[3]
+MANUAL = re.search(
+    r"^\[ldap\]\n[^`]*", (Path(__file__).parents[2] / "docs/access/single-sign-on.md").read_text(), re.MULTILINE
+)[0]
 
 
 def person(name):

@@ -1,4 +1,4 @@
-"""The examples of docs/website.md: nginx as a shared cache, and the webhook that purges a CDN."""
+"""The examples of docs/access/sharing.md: nginx as a shared cache, and the webhook that purges a CDN."""
 
 import json
 import subprocess

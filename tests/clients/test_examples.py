@@ -1,4 +1,4 @@
-"""The examples of docs/clients.md for boto3 and rclone work as written, with a key that is limited to one bucket."""
+"""The examples of docs/use/clients.md for boto3 and rclone work as written, with a key for one bucket."""
 
 import json
 

@@ -58,7 +58,7 @@ def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
         expected = [(one.key, one.size, one.etag) for one in listings.list_objects(client, Name(alias, ""))]
 
     example = re.search(
-        r"```sql\n(.*?)ORDER BY", (Path(__file__).parents[2] / "docs/inventory.md").read_text(), re.DOTALL
+        r"```sql\n(.*?)ORDER BY", (Path(__file__).parents[2] / "docs/use/transactions.md").read_text(), re.DOTALL
     )[1]
     query = re.sub(r"reports/photos/\S*json", manifest, example).replace("), size", "), size, column3")
     setup = (

@@ -12,7 +12,7 @@ from tests.probe.transcripts import Terminal, addresses_of, is_as_shown, steps
 IN_A_CHECKOUT = [
     "README.md",
     "docs/tour.md",
-    "docs/rest-api.md",
+    "docs/reference/rest.md",
 ]
 """These pages run beside the folder `data` of `make up`."""
 

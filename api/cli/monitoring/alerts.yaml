@@ -104,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Lifecycle scans are stalled or take more than a day, so objects expire late. Check that a steward is running, and read its log.
-          runbook_url: docs/lifecycle.md#monitor-lifecycle-scans
+          runbook_url: docs/use/lifecycle.md#monitor-lifecycle-scans
       - alert: TrilithGarbageBehind
         expr: max without (instance) (trilith_garbage_oldest_due_seconds) > 86400
         for: 5m
@@ -127,7 +127,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` shows the bucket. Check that a steward is running, and read its log."
-          runbook_url: docs/snapshots.md#scheduled-snapshots
+          runbook_url: docs/use/snapshots.md#keep-a-history-and-scheduled-snapshots
       - alert: TrilithNotificationsLate
         expr: >-
           max without (instance) (trilith_notification_lag_seconds) > 300
@@ -136,7 +136,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An event has waited {{ $value | humanizeDuration }} for the target {{ $labels.target }}. `trilith target list` shows the target's last error."
-          runbook_url: docs/notifications.md#a-target-is-down
+          runbook_url: docs/use/events.md#a-target-is-down
       - alert: TrilithRewriteStuck
         expr: >-
           (max without (instance) (trilith_rewrite_failed_versions) > 0
@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Undelivered changes use at least half of the size limit of the change feeds. At the limit, a target misses changes or its bucket refuses writes. Fix or remove the lagging target.
-          runbook_url: docs/events.md#retention-and-size-limit
+          runbook_url: docs/use/events.md#retention-and-size-limit
       - alert: TrilithReplicationBehind
         expr: >-
           (max without (instance) (trilith_replication_lag_seconds) > 3600

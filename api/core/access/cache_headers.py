@@ -2,6 +2,12 @@
 
 A read is **public** if it is anonymous, and if its permissions do not depend on the client's address, its headers or
 the time. Only then does every client get the same response. Sources: RFC 9111; RFC 9213 for CDN-Cache-Control.
+
+* A public read gets the object's `Cache-Control`, or else the bucket's default. Errors and redirects get no lifetime.
+* Any other read gets `CDN-Cache-Control: private`. Without an Authorization header, its `Cache-Control` is private too.
+  With one, it keeps the object's value, and varies by that header if the object has a lifetime.
+* Every S3 read without an Authorization header varies by `Origin`, even if the request had none.
+* A 304 or a 206 has the same validators and lifetime as the whole object, so a cache never combines two versions.
 """
 
 from collections.abc import Mapping

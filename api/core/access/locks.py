@@ -1,6 +1,10 @@
 """The permissions and condition keys of object lock, for both the S3 API and the REST API.
 
 Source: S3 User Guide, 'Object Lock considerations' and 'Required permissions for Amazon S3 API operations'.
+
+As in S3, a request to bypass governance mode is ignored if the caller lacks the permission. GET and HEAD omit a
+retention or a legal hold that the caller may not read. Creating a bucket with object lock also needs
+`s3:PutBucketVersioning`. A default retention needs no permission of the writer, and a copy never inherits a lock.
 """
 
 from api.core.access.authorizer import Authorizer

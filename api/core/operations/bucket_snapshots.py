@@ -1,5 +1,12 @@
 """Creates and removes the snapshots of a bucket, configures its history and snapshot schedules, and resolves labels and
-timestamps to points in time."""
+timestamps to points in time.
+
+Nobody without `trilith:ManageSnapshots` can remove a snapshot indirectly: a bucket policy cannot grant that action, a
+new snapshot cannot replace one with the same label, and manual snapshots do not push out scheduled ones. A lifecycle
+transition needs no such permission, because only operators define classes, and every class has at least two copies.
+
+After a key is erased, the snapshots look as if it had never existed, except for their recorded counts and sizes.
+"""
 
 import time
 from collections.abc import Callable

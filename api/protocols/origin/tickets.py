@@ -1,6 +1,10 @@
 """Tickets, which prove that an edge is authorized to read something. Any API process can check one without a query.
 
 A ticket is a grant plus a keyed hash under the cluster key. It is valid for one edge, until it expires.
+
+A ticket for a chunk lasts ten minutes. During a long download, the edge can renew it for up to a day, while the version
+exists and is not encrypted. Blocks are fetched whole. So if an object was copied from a range of another object, the
+edge receives other bytes of that source in the first and the last block. It never sends them to a client.
 """
 
 import time

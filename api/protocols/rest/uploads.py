@@ -3,6 +3,9 @@
 Parts are verified and stored like objects, and nothing is visible before the upload is completed. All parts but the
 last must have at least `part_bytes_min` bytes. The request that completes an upload lists its parts with their ETags;
 without a body, it uses all parts.
+
+A completion with neither `size` nor `parts` succeeds only if the last part is visibly the end of the object: it is
+below `part_bytes_min`, or all other parts have the same, larger size.
 """
 
 from typing import Annotated

@@ -2,6 +2,8 @@
 
 Only the bucket, the key and the download headers come from the visitor. They are turned into an S3 request on behalf of
 the link's owner, so the owner's permissions apply, as with a presigned URL.
+
+A page that is opened through a link cannot run scripts, because a script could leak the link's token.
 """
 
 from copy import replace

@@ -3,6 +3,10 @@
 Each page is an anonymous GetObject request to the S3 API, so permissions, conditions, ranges and CORS work as in S3.
 The query is ignored. Unlike in the S3 API, a missing key that would be publicly readable returns 404 even without the
 permission to list the bucket. Source: S3, 'Website endpoints'.
+
+Routing rules without `HttpErrorCodeReturnedEquals` are evaluated before the page is read, and the others after the read
+has failed. The first matching rule applies. A redirect's target is only a path unless the rule or the object names a
+host or a protocol, so a visitor stays on the host name of a CDN.
 """
 
 from copy import replace

@@ -1,4 +1,4 @@
-"""Terraform with the AWS provider, configured as in docs/clients.md. The first test applies every `.tf` file here."""
+"""Terraform with the AWS provider, configured as in docs/use/clients.md. The first test applies each `.tf` file."""
 
 import json
 

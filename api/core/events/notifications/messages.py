@@ -1,5 +1,10 @@
 """The messages that are sent to a notification target: events, S3's test event, and messages that report lost
-events."""
+events.
+
+After a restore, a duplicate event has a new id but the same `sequencer`. In MinIO's format, a message also has the
+fields `EventName` and `Key`, and a record has `contentType` and `userMetadata` unless its version is gone by then. A
+gap has the `EventName` `trilith:Gap` and no records, and later events follow even if a webhook rejects it.
+"""
 
 import hashlib
 import secrets

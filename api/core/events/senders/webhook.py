@@ -2,6 +2,9 @@
 
 Redirects are not followed, because only operators may choose the addresses that the cluster calls. Errors omit the path
 and the query of the URL, which may contain secrets.
+
+A timeout, 408, 502, 503 or 504 halves the number of concurrent requests. 429 pauses the target for up to 30 s, and 410
+for 1 to 10 minutes. The events stay queued.
 """
 
 import binascii

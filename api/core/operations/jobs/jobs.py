@@ -1,4 +1,13 @@
-"""Plans, starts, finds and cancels jobs for a caller. `api.steward.jobs` runs them."""
+"""Plans, starts, finds and cancels jobs for a caller. `api.steward.jobs` runs them.
+
+* A restore, a clone or a rename of a prefix without objects fails. A restore or a clone of a single object is refused
+  if it would also change a longer key, such as `report.pdf.bak` next to `report.pdf`.
+* A clone of the current state reads a temporary snapshot `clone-...`, and accepts writes once its job has finished.
+* An object that is renamed into another bucket loses its owner and its ACL, and keeps its encryption. Unfinished
+  uploads keep the old name.
+* A user sees the own jobs, and those whose source the user may list. Cancelling another user's job needs
+  `trilith:ManageSnapshots`.
+"""
 
 from copy import replace
 

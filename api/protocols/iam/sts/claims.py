@@ -3,6 +3,8 @@
 When a role is assumed, only the console queries the UserInfo endpoint, because only the console knows that the access
 token belongs to this client. It passes the claims to AssumeRoleWithWebIdentity in the parameter `USER_INFO`, encrypted
 and bound to the ID token.
+
+If the UserInfo endpoint fails, the sign-in fails, because a missing claim could void a Deny.
 """
 
 import base64

@@ -1,4 +1,8 @@
-"""Handlers and XML format for a bucket's default encryption. Source: S3 API reference, PutBucketEncryption."""
+"""Handlers and XML format for a bucket's default encryption. Source: S3 API reference, PutBucketEncryption.
+
+`BlockedEncryptionTypes` refuses new SSE-C objects. An S3 Bucket Key changes only the value of `aws:s3:arn` that
+policies see in the encryption context.
+"""
 
 from dataclasses import dataclass
 

@@ -1,1 +1,32 @@
-"""MinIO's extensions to the S3 API, and the requests that MinIO interprets differently from S3 (`s3.like_minio`)."""
+"""MinIO's extensions to the S3 API, and the requests that MinIO interprets differently from S3 (`s3.like_minio`).
+
+docs/reference/s3.md has the differences that applications notice most. With `s3.like_minio`, these also hold:
+
+* An anonymous read may repeat a parameter or carry an application's own bearer token, and a presigned URL may be sent
+  with the password for a proxy.
+* A host name such as `minio.localhost` selects a bucket only if that bucket exists.
+* Bucket names that AWS reserves are accepted, unless they end with `-s3alias`. A missing bucket whose name has capital
+  letters or underscores is InvalidBucketName.
+* ListParts returns up to 10,000 parts, a reversed range is 416, and PutBucketTagging succeeds with 200.
+* The `Location` of a completed upload or a form has slashes instead of `%2F`.
+* Stored headers, user metadata and tags may be in the query of an upload.
+* The events for `mc watch` have the metadata that the caller may read.
+* A lifecycle rule with a tag or a size may remove uploads and delete markers. It removes the uploads with that tag, and
+  no marker.
+* A bucket policy may have its names in small letters. It may allow `s3:HeadBucket`, `s3:ListAllMyBuckets` and listening
+  for events, which grant nothing there.
+* `mc admin` works with a user's temporary credentials, and with a signature for a region.
+
+The mode also accepts these deviations from S3's syntax:
+
+* Numbers with a leading `+` or leading zeros, and arbitrarily large limits.
+* An application's own query parameters, `response-...` on a write, and empty parameters, which are all ignored.
+* Any letter case in `x-amz-acl`, `AES256`, `encoding-type` and the lock mode, and an ETag in two pairs of quotes.
+* A signature with an empty region, without `x-amz-content-sha256` if there is no body, or a presigned URL with an
+  unsigned `Content-MD5`.
+* A `Content-Range` that covers the entire body, `x-amz-sdk-checksum-algorithm` without a checksum, and tags on a copy
+  that replaces the metadata.
+* XML with leading white space, trailing NUL bytes, undeclared namespace prefixes, or `1` for `true`.
+* The XML elements `MFADelete` and `BucketLifecycleConfiguration`, a tag without `Value`, and listing entries in
+  DeleteObjects.
+"""

@@ -3,6 +3,11 @@
 Nothing is stored until the entire body has matched its signature and digests, and each file has been validated and
 authorized like a separate PutObject. The archive is therefore held in memory. An error while storing, such as an
 exceeded quota, fails the request but leaves the objects that were already stored.
+
+The archive may be compressed with gzip or S2, must contain no link, and cannot be sent to a presigned URL. Each object
+gets the metadata, tags, encryption and lock of the request, and the content type of its file name. An import, and
+replication to another kind of store, drop the header from an object's user metadata, so that the receiver does not
+extract that object.
 """
 
 from collections.abc import Iterator, Mapping
