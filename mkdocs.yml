@@ -1,4 +1,4 @@
-# The manual as a website. `make site` runs .ci/site/build.py, which adds the assets and the pages of the commands.
+# The manual as a website. `make site` runs .ci/site/build.py, which adds the assets.
 site_name: Trilith
 strict: true
 
@@ -40,109 +40,53 @@ markdown_extensions:
 nav:
   - README.md
   - tour.md
-  - Tests:
-      - python.md
-  - One server:
-      - server.md
-      - nas.md
-      - drives.md
-      - migration.md
-  - Three hosts:
-      - install.md
-      - concepts.md
-      - hosts.md
-      - failover.md
-  - Tasks:
-      - Connect applications:
-          - clients.md
-          - tls.md
-          - console.md
-      - Move data in and out:
-          - import.md
-          - minio-deployments.md
-          - export.md
-      - Control access:
-          - users.md
-          - policies.md
-          - sharing.md
-          - administrators.md
-          - temporary-credentials.md
-          - ldap.md
-          - quotas.md
-      - Protect data:
-          - backup.md
-          - snapshots.md
-          - lock.md
-          - encryption.md
-          - disaster-recovery.md
-          - standby.md
-          - replication.md
-      - Work with objects:
-          - inventory.md
-          - jobs.md
-          - transactions.md
-          - lifecycle.md
-          - events.md
-          - notifications.md
-      - Serve the public:
-          - website.md
-          - edge.md
-      - Operate:
-          - operating.md
-          - monitoring.md
-          - upgrade.md
-          - disks.md
-          - changing-hosts.md
-          - containers.md
-          - laptop.md
-          - apply.md
-          - members.md
-      - Plan capacity:
-          - capacity.md
-          - coding.md
-          - compression.md
-          - classes.md
-  - When something is lost or broken:
-      - restore.md
-      - undo.md
-      - recovery.md
-      - runbook.md
-      - troubleshooting.md
+  - install.md
+  - python.md
+  - Run:
+      - run/server.md
+      - run/drives.md
+      - run/hosts.md
+      - run/containers.md
+      - run/tls.md
+      - run/redundancy.md
+      - run/capacity.md
+      - run/operate.md
+      - run/troubleshooting.md
+  - Use:
+      - use/clients.md
+      - use/console.md
+      - use/snapshots.md
+      - use/lifecycle.md
+      - use/events.md
+      - use/transactions.md
+      - use/edge.md
+  - Control access:
+      - access/users.md
+      - access/single-sign-on.md
+      - access/sharing.md
+      - access/encryption.md
+      - access/security.md
+  - Protect data:
+      - protect/backup.md
+      - protect/recovery.md
+      - protect/second-site.md
+  - Move data:
+      - move/minio.md
+      - move/import-export.md
   - Reference:
-      - commands.md
-      - configuration.md
-      - minio-server.md
-      - status.md
-      - network.md
-      - security.md
-      - s3.md
-      - compatibility.md
-      - rest-api.md
-      - evidence.md
-      - comparison.md
-      - internals/benchmarks.md
+      - reference/commands.md
+      - reference/settings.md
+      - reference/metrics.md
+      - reference/errors.md
+      - reference/s3.md
+      - reference/s3-operations.md
+      - reference/rest.md
+      - reference/minio.md
   - Internals:
-      - architecture.md
-      - internals/glossary.md
-      - internals/testing.md
-      - internals/simulation.md
-      - internals/fault-injection.md
+      - internals/architecture.md
       - internals/consensus.md
-      - internals/raft-snapshots.md
-      - internals/corruption.md
-      - internals/mirrors.md
-      - internals/standby.md
-      - internals/bucket-snapshots.md
-      - internals/version-ids.md
-      - internals/minio-format.md
-      - internals/garbage-collection.md
-      - internals/repair.md
-      - internals/data-path.md
-      - internals/packs.md
-      - internals/slices.md
-      - internals/rewrites.md
-      - internals/idle.md
-      - internals/fragments.md
-      - internals/compression-format.md
-      - internals/encryption-format.md
-      - internals/backup-format.md
+      - internals/metadata-integrity.md
+      - internals/chunks.md
+      - internals/formats.md
+      - internals/tests.md
+      - internals/results.md

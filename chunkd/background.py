@@ -3,6 +3,9 @@
 These transfers are limited by the disk's time budget and by the host's bandwidth ceiling. A transfer keeps its chunks
 in memory, and reads or writes each chunk within one turn (one time slice of the budget). So a spinning disk does not
 seek within a chunk, and no turn waits for the network.
+
+A repair follows the order of the chunk ids, so a source drive needs a seek for each chunk. The order of a drive would
+instead cost a random read and a random write in the metadata for each chunk.
 """
 
 from collections.abc import Sequence

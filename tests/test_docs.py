@@ -1,4 +1,4 @@
-"""The documentation matches the code: links and named files exist, and configuration defaults are correct."""
+"""The documentation matches the code: links, anchors and named files exist. `test_reference.py` has the reference."""
 
 import re
 from collections.abc import Iterator
@@ -13,6 +13,7 @@ ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 PAGES = [*sorted(ROOT.glob("*.md")), *MANUAL]
 PRODUCT = ("api", "chunkd", "cluster", "metaraft", "trilith")
+SOURCE = (".py", ".js", ".html", ".yaml", ".txt")
 
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _FILE = re.compile(r"`((?:api|chaos|chunkd|cluster|docs|metaraft|tests|trilith)/[\w./-]*)`")
@@ -28,7 +29,7 @@ def anchors(page: Path) -> set[str]:
 
 
 def test_the_upgrade_ends_at_the_highest_level():
-    assert f"\ntrilith level --raise {LEVEL}\n" in (ROOT / "docs" / "upgrade.md").read_text(encoding="utf-8")
+    assert f"trilith level --raise {LEVEL}\n" in (ROOT / "docs/run/operate.md").read_text(encoding="utf-8")
 
 
 def broken_links(page: Path) -> Iterator[str]:
@@ -54,20 +55,20 @@ def test_the_front_page_links_every_page_and_the_navigation_has_each_once() -> N
 
 
 SEARCHES = {
-    "reverse proxy": "tls.md",
-    "Let's Encrypt": "tls.md",
-    "rebalance": "disks.md",
-    "bit rot": "disks.md",
-    "self-healing": "disks.md",
-    "HDD": "drives.md",
-    "SSD": "drives.md",
-    "high availability": "failover.md",
-    "disaster recovery": "disaster-recovery.md",
-    "standby": "standby.md",
-    "decommission": "changing-hosts.md",
-    "dry run": "commands.md",
-    "SSO": "console.md",
-    "environment variable": "configuration.md",
+    "reverse proxy": "run/tls.md",
+    "Let's Encrypt": "run/tls.md",
+    "rebalance": "run/drives.md",
+    "bit rot": "run/drives.md",
+    "self-healing": "run/drives.md",
+    "HDD": "run/drives.md",
+    "SSD": "run/drives.md",
+    "high availability": "run/hosts.md",
+    "disaster recovery": "protect/recovery.md",
+    "standby": "protect/second-site.md",
+    "decommission": "run/hosts.md",
+    "dry run": "reference/commands.md",
+    "SSO": "access/single-sign-on.md",
+    "environment variable": "reference/settings.md",
     "requirements": "install.md",
 }
 """What administrators search for, and the page that answers it."""
@@ -80,14 +81,14 @@ def test_a_search_term_is_in_a_heading_of_the_page_that_answers_it(term: str) ->
 
 
 def test_pages_that_the_source_names_exist() -> None:
-    files = (file for top in (*PRODUCT, "chaos") for file in (ROOT / top).rglob("*.py"))
+    files = [file for top in (*PRODUCT, "chaos", ".ci") for file in (ROOT / top).rglob("*") if file.suffix in SOURCE]
     named = {page for file in files for page in re.findall(r"docs/[\w/-]+\.md", file.read_text(encoding="utf-8"))}
     assert named
     assert [page for page in sorted(named) if not (ROOT / page).exists()] == []
 
 
 def test_the_architecture_has_one_row_for_each_package() -> None:
-    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
     listed = _FILE.findall(" ".join(re.findall(r"^\| (.+?) \|", page, re.MULTILINE)))
     tops = (*PRODUCT, "chaos")
     packages = [f"{top}/{file.parent.name}/" for top in tops for file in (ROOT / top).glob("*/__init__.py")]
@@ -102,7 +103,7 @@ def test_each_alert_links_a_section_that_exists() -> None:
 
 
 def test_log_events_on_the_troubleshooting_page_exist() -> None:
-    page = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/run/troubleshooting.md").read_text(encoding="utf-8")
     table = page.partition("## Log events\n")[2].partition("\n## ")[0]
     events = [event for cells in re.findall(r"^\| (`.+?`) \|", table, re.MULTILINE) for event in cells.split(", ")]
     source = "".join(file.read_text(encoding="utf-8") for top in PRODUCT for file in (ROOT / top).rglob("*.py"))
@@ -111,7 +112,7 @@ def test_log_events_on_the_troubleshooting_page_exist() -> None:
 
 
 def test_each_guarantee_on_the_security_page_has_a_test() -> None:
-    page = (ROOT / "docs" / "security.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/access/security.md").read_text(encoding="utf-8")
     rows = [int(number) for number in re.findall(r"^\| S(\d+) \|", page, re.MULTILINE)]
     sources = "".join(file.read_text(encoding="utf-8") for file in (ROOT / "tests").rglob("test_*.py"))
     tested = {int(number) for number in re.findall(r"def test_s(\d\d)_", sources)}

@@ -1,4 +1,4 @@
-"""The backup password, with which a backup stores the cluster keys (docs/internals/backup-format.md).
+"""The backup password, with which a backup stores the cluster keys (docs/internals/formats.md).
 
 * The password is always one that the owner chose: the one of `trilith backup password`, or else the root password. A
   root password that is generated or well known is not used.

@@ -10,6 +10,9 @@ to a slice, and the steward with that slice scans it.
 
 Buckets and ranges are served round-robin, one step each. Buckets with new rules have their own queue, so that they wait
 neither for a huge bucket nor for the thousands of buckets whose daily scans begin at midnight.
+
+The first step of a scan divides the remaining keys into up to 16 ranges, each of which belongs to a slice. Their bounds
+come from the branch pages of the database, so the ranges have similar sizes for any distribution of keys.
 """
 
 import math

@@ -3,6 +3,10 @@
 A failed fsync or write is never retried: what the kernel did with the dirty pages is unknown (PostgreSQL's "fsyncgate",
 2018). The disk then stays `failed` until the process exits. It accepts no puts but serves reads, since readers verify
 each block. A read-only disk accepts puts again once its file system is writable.
+
+The daemon checks the drive through the file `format`, which the kernel serves from its cache, so that no check wakes a
+sleeping drive. It exits if the drive is shut down, emptied or unmounted, and starts again when the drive is back. A
+drive counts as frozen if no write thread has become free for five seconds, and then gets no new puts.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""The packed chunks of one disk. `docs/internals/packs.md` describes the design.
+"""The packed chunks of one disk. `docs/internals/chunks.md` describes the design.
 
 Rules:
 * Until the table is loaded, no chunk is reported as missing. Calls that need the entire table wait for a short time,
@@ -8,6 +8,9 @@ Rules:
   quarantine means.
 
 The caller prevents concurrent puts, deletions and verifications of one chunk.
+
+The table alone is no proof that a chunk exists, because a file may have been lost. So the daemon checks the size of the
+pack before it confirms a chunk, and the sizes of all packs every minute.
 """
 
 import threading

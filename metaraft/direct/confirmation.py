@@ -7,6 +7,10 @@ leader carries the queries.
 
 A round that confirms no leader only delays its reads. So after such a round there is a pause, and later rounds try
 other members.
+
+The leader keeps the hashes of its writes for the last 256 applied entries, so a database that lags by more is not read.
+A GET or HEAD starts its round as soon as its headers have arrived. If the process sends a query or receives new access
+rules meanwhile, the read waits for a later round, so it never sees rows older than those that authorized it.
 """
 
 import mmap

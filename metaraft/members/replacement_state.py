@@ -7,6 +7,9 @@
 * Each file is durable when the call returns, and is written completely or not at all.
 * Only one command at a time uses these files. The command locks `FOLDER.replacing.lock` for as long as it runs. The
   lock file is never removed.
+
+If the host loses its disk while a successor is still a learner, no record shows that the successor has run. The
+operator must then run `trilith member replace --new-successor` before the next `trilith member prepare`.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Reads mirrors without changing them. All functions block. `docs/internals/mirrors.md` describes the format.
+"""Reads mirrors without changing them. All functions block. `docs/internals/formats.md` describes the format.
 
     base       a backup file, followed by a segment in the journal's format
     entries    that segment, in a mirror of release 0.2; it may begin before the base ends

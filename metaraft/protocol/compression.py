@@ -1,4 +1,4 @@
-"""Data types that describe how chunks are compressed. docs/internals/compression-format.md specifies the format, and
+"""Data types that describe how chunks are compressed. docs/internals/formats.md specifies the format, and
 `api.core.data.frames` has the compressor. Members only store these values and never decompress data."""
 
 from collections.abc import Iterable

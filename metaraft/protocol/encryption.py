@@ -1,4 +1,4 @@
-"""Data types that describe how objects are encrypted. docs/internals/encryption-format.md specifies the format, and
+"""Data types that describe how objects are encrypted. docs/internals/formats.md specifies the format, and
 `api.core.encryption` has the cipher. Members only store these values and cannot decrypt them."""
 
 from typing import Literal

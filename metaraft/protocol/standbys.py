@@ -1,4 +1,4 @@
-"""The records of standbys, and the messages with which a standby reads the log (`docs/internals/standby.md`)."""
+"""The records of standbys, and the messages with which a standby reads the log (`docs/internals/consensus.md`)."""
 
 import hmac
 from typing import ClassVar

@@ -5,6 +5,8 @@
 * A member of a restarted host learns it from the others, if a majority has kept running. So a rolling restart causes no
   wait. Without such a majority the cluster has stopped, and the remaining members begin to wait too.
 * The log says which standbys can be promoted. A leader that cannot commit that report keeps it in a file instead.
+
+That file is `complete-standbys` in the leader's own folder. The other members and its mirror lack it.
 """
 
 from contextlib import suppress

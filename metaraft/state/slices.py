@@ -16,6 +16,9 @@ Rules:
   is assigned until that steward has stopped, or its lease has expired.
 * An idle steward may **rest**: its renewal is dated in the future. The next renewal of an active steward ends all
   rests, which wakes all processes. Each steward then has as much time left as when a normal renewal is due.
+
+A replication target checks no epoch. Requests to it are conditional instead, and a steward that cannot read the
+metadata stops its transfers, because not every target checks the conditions.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-"""Compresses a chunk into frames, and reads ranges from the frames (docs/internals/compression-format.md).
+"""Compresses a chunk into frames, and reads ranges from the frames (docs/internals/formats.md).
 
 * Each frame is compressed independently, so reading a range only costs the frames that it overlaps.
 * Block hashes cover the stored bytes, so they cannot detect a fault of the compressor. The writer therefore

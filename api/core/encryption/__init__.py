@@ -1,1 +1,1 @@
-"""Encryption of objects at rest. docs/internals/encryption-format.md specifies the format."""
+"""Encryption of objects at rest. docs/internals/formats.md specifies the format."""

@@ -1,4 +1,4 @@
-"""Encrypts and authenticates an object's content (docs/internals/encryption-format.md). Does no I/O, but generates
+"""Encrypts and authenticates an object's content (docs/internals/formats.md). Does no I/O, but generates
 random keys.
 
 * Each attempt to write a part has its own random key, and is encrypted with AES-256-CTR. Sizes and offsets do not

@@ -1,5 +1,5 @@
 """Encrypts keys and digests with authenticated encryption, and encodes the inputs for that encryption
-(docs/internals/encryption-format.md). The encrypted result is called a seal.
+(docs/internals/formats.md). The encrypted result is called a seal.
 
 Every seal has its own AES-256-GCM key, which HKDF derives from a random salt. So no pair of key and nonce repeats,
 however many seals one key makes. A seal also contains a commitment to its key, so a wrong key can be distinguished from

@@ -1,1 +1,2 @@
-"""Standby sites: the calls that the primary serves, and the follower that makes them (`docs/internals/standby.md`)."""
+"""Standby sites: the calls that the primary serves, and the follower that makes them
+(`docs/internals/consensus.md`)."""

@@ -1,5 +1,13 @@
 """Random faults for the Raft simulator. The seed decides which kinds of faults occur, when each is injected, and how
-long it lasts."""
+long it lasts.
+
+The simulator is harsher than reality in these ways:
+
+* `leader_fallback_s` is 2 seconds instead of 1, because no guarantee may depend on a leader stepping down in time.
+* Some seeds make the election timeouts nearly equal, so that elections collide.
+* A process that makes a direct read may be paused between any two steps, and it accepts the members' notices (their
+  published term and pending writes) regardless of their age. This shows that no result depends on a clock.
+"""
 
 from collections.abc import Callable, Sequence
 

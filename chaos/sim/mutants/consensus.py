@@ -2,7 +2,7 @@
 
 The source `PySyncObj` marks a bug that this library has without Trilith's guards. Two rules are enforced by code around
 LMDB and threads, which the simulator replaces with substitutes. Their mutants are planted in
-`chaos.sim.cluster.database`, and show only that the checker detects the effect. docs/internals/simulation.md lists the
+`chaos.sim.cluster.database`, and show only that the checker detects the effect. `chaos.sim.mutants` lists the
 tests of the product's own code for these rules.
 """
 

@@ -16,7 +16,7 @@ from metaraft.server.health_reports import HealthReports
 from metaraft.snapshot import fetch
 from metaraft.snapshot.log_retention import LogRetention, LogRetentionLimits
 
-_PAGE = "docs/internals/raft-snapshots.md"
+_PAGE = "docs/internals/consensus.md"
 _in_absence = partial(mutant, source=_PAGE, simulator=simulate_absent_member)
 
 

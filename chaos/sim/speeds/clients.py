@@ -1,7 +1,7 @@
 """A steward's simulated connections to the daemons and to the metadata. Each call takes time on the hardware that it
 uses.
 
-`docs/internals/simulation.md` says which of the CPU times are measured.
+`chaos.sim.speeds` says which of the CPU times are measured.
 """
 
 from collections.abc import AsyncIterator, Buffer, Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,7 @@
 """Timing models of spinning disks, network links and processors, with the product's own budget for each disk and
 bandwidth limit for each host.
 
-`docs/internals/simulation.md` describes the model.
+`chaos.sim.speeds` describes the model.
 """
 
 import math

@@ -1,6 +1,6 @@
 """Preserves old object versions for the snapshots and the history of a bucket. Does no I/O.
 
-Rules (docs/internals/bucket-snapshots.md gives the reasons, and `metaraft.rows.bucket_snapshots` lists the rows):
+Rules (`metaraft.rows.bucket_snapshots` lists the rows):
 * A version **ends** when it is overwritten or deleted. It is **covered** if a snapshot was taken while it existed, or
   if it ended within the history period.
 * A covered version that ends moves to a PAST row. It keeps its chunk references, and still counts for its storage

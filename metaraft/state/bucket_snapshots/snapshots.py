@@ -1,6 +1,10 @@
 """Takes and removes bucket snapshots, on request or on a schedule. Does no I/O.
 
 The cost grows with the number of snapshots in the bucket, but not with the size of the bucket.
+
+The snapshots that contain a version are always consecutive, so a KEPT row totals the usage for each pair of an oldest
+and a newest snapshot. What only one snapshot holds is the row that has it as both. Removing a snapshot moves its other
+rows to its neighbours, so the figures stay exact without a scan.
 """
 
 from collections.abc import Iterable

@@ -2,6 +2,16 @@
 
 Versions are freed when no snapshot or history needs them any more, when a user erases their key, and when their bucket
 is deleted.
+
+Removing a snapshot adds the revisions up to the next snapshot to the bucket's sweep, because a version that ended later
+is also in that next snapshot. The history adds the revisions that drop out of its period.
+
+The command `EraseKey` removes one key from all snapshots and from the history, by deleting its PAST rows and `PREVIOUS`
+rows. It never touches a live version. The command is refused if the key has a live version that a snapshot contains, or
+a live version that is older than one of the key's overwritten or deleted versions.
+
+`EraseKey` deletes the oldest rows first. So even during an erasure, no past state shows a version as current that was
+not current at that time.
 """
 
 from bisect import bisect_left

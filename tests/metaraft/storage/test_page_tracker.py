@@ -76,7 +76,7 @@ def test_no_lost_write_causes_a_wrong_answer(tmp_path, seeds, faults):
         command = [sys.executable, "-m", lost_writes.__name__, folder, str(seed), str(faults)]
         for name, outcomes in json.loads(subprocess.check_output(command)).items():
             totals[name] = totals.get(name, Counter()) + Counter(outcomes)
-    print(*sorted(totals.items()), sep="\n")  # noqa: T201  # the figures of docs/evidence.md
+    print(*sorted(totals.items()), sep="\n")  # noqa: T201  # the figures of docs/internals/results.md
     assert not any(one["wrong"] for one in totals.values())
     kinds = "leaf", "branch", "overflow", "free list", "header", "all but the first sector"
     assert all(totals[name]["error"] for name in (*kinds, *lost_writes.MOMENTS))

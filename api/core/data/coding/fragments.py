@@ -3,7 +3,7 @@
 A fragment is stored as an ordinary chunk with its own id, and consists of a payload followed by a trailer. The payloads
 of the data fragments are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of
 all stripes distinct, even fragments that contain only zeros. The trailer also contains the chunk's block hashes,
-against which decoded blocks are verified. `docs/internals/fragments.md` specifies the bytes.
+against which decoded blocks are verified. `docs/internals/formats.md` specifies the bytes.
 """
 
 import struct

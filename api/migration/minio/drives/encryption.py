@@ -2,6 +2,15 @@
 
 That master key encrypts a data key, which encrypts an object's key, which encrypts the content in the format DARE 2.0.
 All functions raise ValueError if decryption fails. The message never contains a secret.
+
+DARE 2.0 has packages of up to 64 KiB, encrypted with AES-GCM or ChaCha20-Poly1305. Each value has its own key:
+
+* data key: HMAC-SHA256 or HChaCha20 of `MINIO_KMS_SECRET_KEY` and an IV; the object's path is the associated data
+* object key: HMAC with the data key over an IV, the mode and the path
+* content: the object key; for a multipart upload, HMAC with the object key over the part number
+* ETag: HMAC with the object key over `SSE-etag`
+* checksum: HMAC with the object key over `object-checksum`
+* users and configuration: a data key; in releases until 2021, the root user's `USER:PASSWORD`
 """
 
 import hmac

@@ -2,6 +2,16 @@
 
 At each position in a block, shard i is the value at i of one polynomial over GF(256). So any `data` shards determine
 all the others, by Lagrange interpolation.
+
+HighwayHash is slow in Python, so the reader starts with the cheapest check and escalates only after a mismatch:
+
+1. The reader reads only the data shards. The import checks the ETag, and the reader checks the cipher's tags and the S2
+   checksums.
+2. After a mismatch, the reader compares each block with one additional shard. Where the shards disagree, it uses the
+   HighwayHash values to find the damaged shard.
+3. If the mismatch remains, the reader checks all hashes. It then accepts an ETag that ends in `-N` or looks like a
+   random UUID, because MinIO's option `--no-compat` produces such ETags. The report counts these versions as not
+   verified. Any other mismatch is reported as a loss.
 """
 
 import contextlib

@@ -20,6 +20,9 @@ rules ensure that:
 
 The plan cannot foresee that a drive fails, that another program fills a drive, or that a snapshot is taken during the
 move. The move then stops with an error, and the next start resumes it.
+
+Serving MinIO's files in place would avoid the move, but repair, snapshots and backups would then need a second storage
+engine.
 """
 
 import contextlib

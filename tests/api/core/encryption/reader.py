@@ -1,4 +1,4 @@
-"""Reads an encrypted object by docs/internals/encryption-format.md alone. It uses no code of Trilith."""
+"""Reads an encrypted object by docs/internals/formats.md alone. It uses no code of Trilith."""
 
 import hmac
 import struct

@@ -1,4 +1,4 @@
-"""The vector of docs/internals/encryption-format.md holds, and an independent reader decrypts what is stored."""
+"""The vector of docs/internals/formats.md holds, and an independent reader decrypts what is stored."""
 
 import hashlib
 import re
@@ -16,12 +16,12 @@ from tests.api.core.encryption.modes import ENCRYPTED, running_store
 from tests.api.whole_cluster import CLUSTER_KEY
 
 TEXT = b"Trilith keeps this secret."
-PAGE = Path(__file__).parents[4] / "docs" / "internals" / "encryption-format.md"
+PAGE = Path(__file__).parents[4] / "docs" / "internals" / "formats.md"
 
 
 def vector():
-    """The values in the last block of the page, by name."""
-    block = PAGE.read_text().split("```")[-2]
+    """The values of the test vector on the page, by name."""
+    block = PAGE.read_text().partition("### Test vector")[2].split("```")[1]
     return {name: bytes.fromhex(value) for name, value in re.findall(r"^(\w+(?: \w+)?): +([0-9a-f\s]+)$", block, re.M)}
 
 
