@@ -81,6 +81,7 @@ nav:
       - reference/s3.md
       - reference/s3-operations.md
       - reference/rest.md
+      - reference/python.md
       - reference/minio.md
   - Internals:
       - internals/architecture.md

@@ -22,6 +22,8 @@ import click
 import msgspec
 import trio
 
+import pytest_trilith
+import trilith
 from api.cli.commands import HELP_SECTIONS
 from api.cli.main import main
 from api.protocols.rest import errors as rest_errors
@@ -41,6 +43,8 @@ END = "<!-- End of the generated part. -->"
 
 SHARED_OPTION_USES_MIN = 20
 """An option that so many commands have, with the same help, is described only once."""
+
+SIGNATURE_WIDTH = 90
 
 INTERNAL_SETTINGS = ("format", "cluster_id", "founding_level", "founders", "takeover", "base", "ambiguous_durations")
 """The fields of `Config` that only Trilith sets."""
@@ -122,7 +126,7 @@ def settings_table(kind, fields, section):
 
 def field_docstrings(kind):
     """The docstring of each field of a class that has one."""
-    body = ast.parse(inspect.getsource(kind)).body[0].body
+    body = syntax_tree(kind).body
     pairs = pairwise(body)
     return {a.target.id: b.value.value for a, b in pairs if isinstance(a, ast.AnnAssign) and isinstance(b, ast.Expr)}
 
@@ -204,6 +208,54 @@ def s3_operations():
     yield "\n".join(f"* {each.name}" for each in with_support("not implemented"))
 
 
+def python():
+    public = {name: getattr(trilith, name) for name in trilith.__all__ if name not in ("__version__", "main")}
+    for name, value in public.items():
+        yield from python_object(f"trilith.{name}", value, "##")
+    yield "## Fixtures of pytest"
+    for name in ("trilith_store", "trilith_server"):
+        yield f"### {name}"
+        yield inspect.getdoc(getattr(pytest_trilith, name))
+    yield from python_object("Server", pytest_trilith.Server, "###", has_constructor=False)
+
+
+def python_object(name, value, heading, *, has_constructor=True):
+    """Yield the description of a function, or of a class with its public attributes and methods."""
+    node = syntax_tree(value)
+    yield f"{heading} {name}"
+    if not isinstance(node, ast.ClassDef):
+        yield from (signature(name, node), ast.get_docstring(node))
+        return
+    methods = {each.name: each for each in node.body if isinstance(each, ast.FunctionDef)}  # without the overloads
+    if issubclass(value, Exception):
+        yield f"A subclass of {quoted(base.__name__ for base in value.__bases__)}."
+    elif has_constructor and "__init__" in methods:
+        yield signature(name, methods["__init__"])
+    yield ast.get_docstring(node)
+    types = {each.target.id: each.annotation for each in node.body if isinstance(each, ast.AnnAssign)}
+    texts = field_docstrings(value)
+    rows = [(f"`{key}`", f"`{ast.unparse(kind)}`", escaped(texts.get(key, ""))) for key, kind in types.items()]
+    yield "\n".join(f"* {key} ({kind}){text and ': '}{text}" for key, kind, text in rows if not key.startswith("`_"))
+    for method in (each for key, each in methods.items() if not key.startswith("_")):
+        yield f"{heading}# {node.name}.{method.name}"
+        yield from (signature(method.name, method), ast.get_docstring(method))
+
+
+def syntax_tree(value):
+    return ast.parse(textwrap.dedent(inspect.getsource(value))).body[0]
+
+
+def signature(name, function):
+    """A function's signature as its source writes it, with one parameter on each line if it is long."""
+    parameters = re.sub(r"^(self|cls)(, |$)", "", ast.unparse(function.args))
+    result = f" -> {ast.unparse(function.returns)}" * (function.name != "__init__")
+    if "property" in map(ast.unparse, function.decorator_list):
+        return f"```python\n{name}: {ast.unparse(function.returns)}\n```"
+    if len(name + parameters + result) > SIGNATURE_WIDTH:
+        parameters = "".join(f"\n    {one}," for one in re.split(r", (?=[*/]|\w+:)", parameters)) + "\n"
+    return f"```python\n{name}({parameters}){result}\n```"
+
+
 def grouped(names):
     text = quoted(names)
     for group, members in S3_GROUPS.items():
@@ -238,8 +290,7 @@ def escaped(text):
     return re.sub(special, lambda found: found[1] or f"&#{ord(found[0])};", " ".join(text.split()))
 
 
-PAGES = {"commands": commands, "settings": settings, "metrics": metrics, "errors": errors}
-PAGES |= {"s3-operations": s3_operations}
+PAGES = {page.__name__.replace("_", "-"): page for page in (commands, settings, metrics, errors, s3_operations, python)}
 
 
 def current_text(name):

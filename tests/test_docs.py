@@ -49,7 +49,7 @@ def test_links_and_named_files_exist(page: Path) -> None:
 
 def test_the_front_page_links_every_page_and_the_navigation_has_each_once() -> None:
     links = ["README.md", *_LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8"))]
-    assert sorted({ROOT / "docs" / link.partition("#")[0] for link in links}) == MANUAL
+    assert sorted({ROOT / "docs" / link.partition("#")[0] for link in links if "://" not in link}) == MANUAL
     navigation = re.findall(r"- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.MULTILINE)
     assert sorted(ROOT / "docs" / page for page in navigation) == MANUAL
 

@@ -12,8 +12,8 @@ ROOT = Path(__file__).parents[1]
 
 @pytest.fixture(scope="module")
 def source():
-    files = [file for top in ("api", "chunkd", "cluster", "metaraft") for file in (ROOT / top).rglob("*.py")]
-    return "".join(file.read_text("utf-8") for file in [*files, ROOT / "trilith.py"])
+    files = [file for top in ("api", "chunkd", "cluster", "metaraft", "trilith") for file in (ROOT / top).rglob("*.py")]
+    return "".join(file.read_text("utf-8") for file in [*files, *ROOT.glob("*.py")])
 
 
 @pytest.mark.parametrize("name", PAGES)

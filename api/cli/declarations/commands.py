@@ -84,12 +84,12 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
         versions, fields, encrypt
 
     \b
-    [user.NAME]: rights, policies (names), inline (name = document), groups,
+    [user.NAME]: `rights`, policies (names), inline (name = document), groups,
       boundary, tags, the quota and limit keys of a bucket, account*, id*,
       display_name*, email*, path*; account = NAME gives it its own account
-    [key.ACCESS_KEY]: user*, secret, active, expires, description, and rights
+    [key.ACCESS_KEY]: user*, secret, active, expires, description, and `rights`
       or policy to restrict the key
-    [group.NAME]: rights, policies, inline, path*
+    [group.NAME]: `rights`, policies, inline, path*
     [role.NAME]: as a group, and trust, boundary, session, description, tags
     [policy.NAME]: document, tags, description*, path*
     [target.NAME]: url, format, login, password, signing_secret, ca, certificate,

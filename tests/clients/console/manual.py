@@ -23,7 +23,7 @@ def main(url, *places):
             assert page.evaluate(BACKGROUND) != WHITE
             take_picture(page, place.replace("/", "-"))
 
-        page.goto(f"{url}undo/")
+        page.goto(f"{url}use/snapshots/")
         page.locator("label[title='Switch to light mode']").click()
         page.wait_for_function(f"{BACKGROUND} == '{WHITE}'")
         block = page.locator("pre:has(code[data-copy])").first
@@ -33,7 +33,7 @@ def main(url, *places):
         take_picture(page, "light")
 
         page.get_by_role("textbox", name="Search").press_sequentially("unschedule")
-        page.locator(".md-search-result a[href*='cli/backup']").first.wait_for()
+        page.locator(".md-search-result a[href*='reference/commands']").first.wait_for()
         assert [one for one in requests if not one.startswith((url, "data:", "blob:"))] == []
         assert errors == [], errors
 
