@@ -36,6 +36,8 @@ def test_a_server_starts_grows_and_shrinks(folder):
     port, admin_port = free_loopback_ports(2)
     replace = {
         "/mnt": folder / "mnt",
+        "/backup": folder / "backup",
+        ":9100": f":{port}",
         " :9000": f" 127.0.0.1:{port}",
         " :9001": f" 127.0.0.1:{admin_port}",
         "/d3 /mnt/d4": f"/d3 {folder}/mnt/d4 --address 127.0.0.1:{port}",
@@ -46,8 +48,11 @@ def test_a_server_starts_grows_and_shrinks(folder):
             drives.mount(f"mnt/hdd{number}", "tmpfs", 4 * TB)
         drives.mount("mnt/ssd", "tmpfs", TB // 4)
         with Terminal(folder, replace, enter=drives.enter) as terminal:
-            terminal.follow(SERVER)
+            prepare(terminal, "mkdir /backup")
+            terminal.follow(SERVER, "Start", "Several drives")
             prepare(terminal, "seq 500000 > numbers", "trilith put numbers photos/numbers")
+            terminal.follow(SERVER, "Copy a server")
+            prepare(terminal, "trilith cat photos/numbers --dir /backup/d1 | cmp - numbers")
             terminal.follow(DRIVES, "To a server", "From a server", "Check the data")
             prepare(terminal, "trilith cat photos/numbers | cmp - numbers")
 
@@ -75,7 +80,10 @@ def test_capacity_and_redundancy(folder):
     ):
         prepare(terminal, "trilith bucket add photos", "trilith user add ann", "seq 500000 > backup.tar")
         terminal.follow("docs/run/capacity.md")
-        terminal.follow("docs/run/redundancy.md")
+        # The last section changes the default scheme.
+        terminal.follow(
+            "docs/run/redundancy.md", "Storage classes", "Compression", "Number of copies", "Erasure coding"
+        )
 
 
 @NEEDED
@@ -89,12 +97,13 @@ def test_certificates_and_proxies(site):
             "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3.example.com"
             " -addext subjectAltName=DNS:s3.example.com -out fullchain.pem -keyout privkey.pem",
         )
-        terminal.follow("docs/run/tls.md")
+        certificates = "Let the cluster issue the certificate", "Give Trilith a certificate", "Open the operator port"
+        terminal.follow("docs/run/tls.md", *certificates, "Reverse proxy or load balancer", "Outgoing connections")
 
 
 @NEEDED
-def test_three_hosts_form_a_cluster_and_replace_a_host(site):
-    servers = {f"host{server.number}": server for server in site.hosts(4)}
+def test_three_hosts_form_a_cluster_and_change_its_hosts(site):
+    servers = {f"host{server.number}": server for server in site.hosts(5)}
     addresses = {f"10.0.0.{server.number}": server.address for server in servers.values()}
     with ExitStack() as stack:
         terminals = {}
@@ -118,8 +127,11 @@ def test_three_hosts_form_a_cluster_and_replace_a_host(site):
                     other.replace["TOKEN"] = re.search(r"trilith1\.\S+", printed)[0]
 
         follow("Create a cluster")
+        follow("Add a host")
         servers["host1"].lose()
         follow("Replace a lost host")
-        assert {member["host"] for member in servers["host4"].wait_ok()["members"]} == {
-            servers[name].address for name in ("host2", "host3", "host4")
+        servers["host5"].wait_ok()
+        follow("Decommission a host")
+        assert {member["host"] for member in servers["host5"].wait_ok()["members"]} == {
+            servers[name].address for name in ("host3", "host4", "host5")
         }

@@ -24,6 +24,7 @@ from tests.polling import TIMEOUT_S, block_until
 
 ROOT = Path(__file__).parents[2]
 
+_COMMAND_TIMEOUT_S = 5 * TIMEOUT_S
 _STEP = re.compile(r"^(\w*)\$ ((?:.*\\\n)*(?:.*<< ?'?EOF\b(?:.*\n)*?EOF|.*))\n((?:(?!\w*\$ |```).*\n)*)", re.MULTILINE)
 _VARYING = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:[\d:.]+(?:Z| UTC)|meta-\d")
 _REPEATED = re.compile(r"trilith status\b")
@@ -99,7 +100,9 @@ class Terminal(ExitStack):
             log = self._outputs / "server"
             block_until(log.read_text, lambda printed: is_as_shown(printed, f"{shown}...\n"), retried=(OSError,))
         elif _REPEATED.search(command):
-            block_until(lambda: self.run(command)[1], lambda printed: is_as_shown(printed, shown))
+            block_until(
+                lambda: self.run(command)[1], lambda printed: is_as_shown(printed, shown), timeout_s=_COMMAND_TIMEOUT_S
+            )
         else:
             code, printed = self.run(command)
             assert is_as_shown(printed, shown), f"$ {command}\n{printed}"
@@ -111,7 +114,7 @@ class Terminal(ExitStack):
         printed.unlink(missing_ok=True)
         code.write_text("")
         self._shell.stdin.write(f"{{ {command}\n}} < /dev/null > {printed} 2>&1; echo $? > {code}\n")
-        block_until(lambda: code.read_text() or self._shell.poll() is not None, timeout_s=5 * TIMEOUT_S)
+        block_until(lambda: code.read_text() or self._shell.poll() is not None, timeout_s=_COMMAND_TIMEOUT_S)
         assert code.read_text(), f"the shell has exited at: {command}"
         return int(code.read_text()), printed.read_text("utf-8")
 
