@@ -1,6 +1,6 @@
 """Reads all that clients can see of a store, and compares two readings. A reading changes nothing, and is valid JSON.
 
-What docs/move/minio.md lists as a difference is left out: the checksum that Trilith adds, the milliseconds in a
+What docs/reference/minio.md lists as a difference is left out: the checksum that Trilith adds, the milliseconds in a
 listing of objects, the dates of buckets, signed requests to a public bucket, and the text of a policy with a Deny.
 """
 

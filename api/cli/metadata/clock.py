@@ -26,6 +26,10 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
     distinguish downtime from a wrong clock. Check the clock, then use --confirm to make that time count. Object expiry
     trusts a synchronized clock automatically after a downtime of up to ten days. With the setting
     clock.trust_synchronized, all downtime counts once the clock is synchronized.
+
+    Schedules, scrubs, garbage collection and expiring keys always count a downtime. The time since a restored backup is
+    a downtime too. Objects that were written under a wrong clock keep their dates, but lifecycle rules use their true
+    age. A host without a time daemon also needs --confirm after its clock was set back.
     """
     config = load_cluster_config(directory)
     found = run_with_members(config, _refresh_and_read_clock)

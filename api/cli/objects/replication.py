@@ -74,7 +74,12 @@ def replication() -> None:
 @_wait_option
 @uses_object_port
 def show(bucket: str, wait: bool, cluster: SelectedCluster, as_json: bool) -> None:
-    """Show the rules of BUCKET, and how far each target is behind."""
+    """Show the rules of BUCKET, and how far each target is behind.
+
+    With --wait, the command first retries the failed versions, if you may set the rules. It exits with 1 if a version
+    fails again or is excluded, if a verification has found differences, if no rule is enabled, or if the target is down
+    and nothing is pending.
+    """
     _report_replication(cluster.client(), bucket, wait=wait, as_json=as_json)
 
 

@@ -1,4 +1,8 @@
-"""Formats an alert message and posts it to the webhook."""
+"""Formats an alert message and posts it to the webhook.
+
+The JSON body has the message as `text` for Slack and Mattermost, and as `content` for Discord. It also has
+`cluster_id`, `state`, and the findings that have `begun` and `ended`. A problem has the same `id` in both messages.
+"""
 
 import re
 

@@ -8,5 +8,6 @@
   after the last one has closed.
 * All processes are one node, with one name, one log and one configuration. Only the first process reports to the
   cluster, and its metrics include the extra processes.
+* Each process has all limits for itself, because they protect its memory and its file descriptors.
 * The extra processes stop with the first process, even if the first process is killed.
 """
