@@ -209,36 +209,51 @@ def s3_operations():
 
 
 def python():
-    public = {name: getattr(trilith, name) for name in trilith.__all__ if name not in ("__version__", "main")}
-    for name, value in public.items():
-        yield from python_object(f"trilith.{name}", value, "##")
+    names = [name for name in trilith.__all__ if name not in ("__version__", "main")]
+    for name in sorted(names, key=python_order):
+        yield f"## trilith.{name}"
+        value = getattr(trilith, name)
+        yield from python_class(value) if inspect.isclass(value) else python_alias(value)
     yield "## Fixtures of pytest"
     for name in ("trilith_store", "trilith_server"):
-        yield f"### {name}"
-        yield inspect.getdoc(getattr(pytest_trilith, name))
-    yield from python_object("Server", pytest_trilith.Server, "###", has_constructor=False)
+        yield from (f"### {name}", inspect.getdoc(getattr(pytest_trilith, name)))
 
 
-def python_object(name, value, heading, *, has_constructor=True):
-    """Yield the description of a function, or of a class with its public attributes and methods."""
-    node = syntax_tree(value)
-    yield f"{heading} {name}"
-    if not isinstance(node, ast.ClassDef):
-        yield from (signature(name, node), ast.get_docstring(node))
-        return
-    methods = {each.name: each for each in node.body if isinstance(each, ast.FunctionDef)}  # without the overloads
-    if issubclass(value, Exception):
-        yield f"A subclass of {quoted(base.__name__ for base in value.__bases__)}."
-    elif has_constructor and "__init__" in methods:
-        yield signature(name, methods["__init__"])
+def python_order(name):
+    """The client comes first, followed by the other classes with methods, the values, and the errors."""
+    value = getattr(trilith, name)
+    is_class = inspect.isclass(value)
+    return name != "Client", is_class and issubclass(value, Exception), not (is_class and methods_of(value)), name
+
+
+def methods_of(kind):
+    """The public methods of a class by name. A method replaces its overloads, which stand before it."""
+    methods = {one.name: one for one in syntax_tree(kind).body if isinstance(one, ast.FunctionDef)}
+    return {name: one for name, one in methods.items() if name[0] != "_" and name != "to_wire"}  # that one is for RPC
+
+
+def python_class(kind):
+    node, texts = syntax_tree(kind), field_docstrings(kind)
+    if issubclass(kind, Exception):
+        yield f"A subclass of {quoted(base.__name__ for base in kind.__bases__)}."
+    elif node.name == "Client":  # users construct no other class with arguments
+        yield signature(node.name, syntax_tree(kind.__init__))
     yield ast.get_docstring(node)
-    types = {each.target.id: each.annotation for each in node.body if isinstance(each, ast.AnnAssign)}
-    texts = field_docstrings(value)
-    rows = [(f"`{key}`", f"`{ast.unparse(kind)}`", escaped(texts.get(key, ""))) for key, kind in types.items()]
-    yield "\n".join(f"* {key} ({kind}){text and ': '}{text}" for key, kind, text in rows if not key.startswith("`_"))
-    for method in (each for key, each in methods.items() if not key.startswith("_")):
-        yield f"{heading}# {node.name}.{method.name}"
-        yield from (signature(method.name, method), ast.get_docstring(method))
+    types = {one.target.id: ast.unparse(one.annotation) for one in node.body if isinstance(one, ast.AnnAssign)}
+    yield "\n".join(
+        f"* `{name}: {text}`" + (f" {escaped(texts[name])}" if name in texts else "")
+        for name, text in types.items()
+        if name[0] != "_"
+    )
+    for name, method in methods_of(kind).items():
+        yield from (f"### {node.name}.{name}", signature(name, method), ast.get_docstring(method))
+
+
+def python_alias(alias):
+    body = ast.parse(inspect.getsource(sys.modules[alias.__module__])).body
+    for node, following in pairwise(body):
+        if isinstance(node, ast.TypeAlias) and node.name.id == alias.__name__:
+            yield from (f"```python\n{ast.unparse(node)}\n```", following.value.value)
 
 
 def syntax_tree(value):
@@ -248,6 +263,7 @@ def syntax_tree(value):
 def signature(name, function):
     """A function's signature as its source writes it, with one parameter on each line if it is long."""
     parameters = re.sub(r"^(self|cls)(, |$)", "", ast.unparse(function.args))
+    parameters = re.sub(r"(: [^=:]+)=", r"\1 = ", parameters)
     result = f" -> {ast.unparse(function.returns)}" * (function.name != "__init__")
     if "property" in map(ast.unparse, function.decorator_list):
         return f"```python\n{name}: {ast.unparse(function.returns)}\n```"
