@@ -49,7 +49,7 @@ RELEASED = {
         *("note_old_runs", "note_rewrite_error", "note_verified"),
     ),
     "RPC methods, which name the spans of traces": ("NOTE_READ", "NOTE_SHORT"),
-    "stored names": ("mending/", "mended/", "policy rights", "KEY former", "} former "),
+    "stored names": ("mending/", "mended/", "policy rights", "user-ann-rights", "KEY former", "} former "),
     "users in the stored volume of MinIO": ("former-root", "of-former-root"),
     "refusal texts, which members store": (
         *("a withdrawn key cannot", "has no room for this object", "the present epoch is", "this former coding"),

@@ -68,7 +68,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             if names:
                 text = f"too few disks for {plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"
                 report.add("degraded", f"{text}: {reason}", "disk", "add", "NEW_FOLDER", node=node)
-            else:  # the rewrite gives the objects their bucket's scheme, which needs no further disk
+            else:  # the rewrite gives the objects their bucket's scheme, which needs no other disk
                 text = f"too few disks for objects that are waiting to be rewritten: {reason}"
                 report.add("degraded", text, *("resume",) * space.paused, node=node, progress=not space.paused)
         usable = (
