@@ -5,7 +5,6 @@ every view, and every error becomes JSON. Paths are matched before they are perc
 decoded bytes after `/objects/`.
 """
 
-from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import cache
 
@@ -13,6 +12,7 @@ from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from api.protocols.rest import (
     access,
+    batches,
     bucket_snapshots,
     buckets,
     chunks,
@@ -35,7 +35,7 @@ from api.protocols.rest import (
 )
 from api.protocols.rest.authorization import authorize_request, hide_missing_object
 from api.protocols.rest.errors import error_response, no_route_error
-from api.protocols.rest.request import RestRequest, RestServices, request
+from api.protocols.rest.request import RestRequest, RestServices, current_request, request
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.quart_adapter import AdaptedQuart, AdaptedResponse, to_quart_response
 from api.runtime.openapi.blueprint import openapi_blueprint, requested_operation
@@ -43,7 +43,7 @@ from cluster.errors import Refused, TrilithError
 from trilith._protocol.schema import ErrorBody
 
 _SUBJECTS_BY_TAG = {
-    "objects": (objects, listings, search, locks, chunks, transactions),
+    "objects": (objects, listings, search, locks, chunks, transactions, batches),
     "uploads": (uploads,),
     "buckets": (
         buckets,
@@ -74,9 +74,10 @@ class RestDialect:
 
     services: RestServices
 
-    def handle(self, message: Request) -> Awaitable[Response]:
+    async def handle(self, message: Request) -> Response:
         """Handle a REST request. Errors are returned as responses, not raised."""
-        return rest_app().respond(RestRequest(message, self.services))
+        with current_request.set(adapted := RestRequest(message, self.services)):
+            return await rest_app().respond(adapted)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         """Return the JSON error response for a request that failed before it was dispatched."""
@@ -97,7 +98,7 @@ def rest_app() -> AdaptedQuart:
 
     @app.before_request
     async def authorize() -> AdaptedResponse | None:
-        refusal = await authorize_request(request, requested_operation())
+        refusal = await authorize_request(current_request.get(), requested_operation())
         return None if refusal is None else to_quart_response(refusal)
 
     @app.errorhandler(NotFound)

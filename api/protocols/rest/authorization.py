@@ -23,7 +23,7 @@ from urllib.parse import unquote_to_bytes
 from api.core.access.call import Call
 from api.core.access.encryption import ENCRYPTION_KEYS
 from api.core.access.preconditions import headers_need_read_permission
-from api.core.access.principal import ConditionValues, Context, access_denied_error, common_condition_keys
+from api.core.access.principal import ConditionValues, Context, Principal, access_denied_error, common_condition_keys
 from api.core.operations.names import decode_key
 from api.core.operations.values import maybe_parse_upload_id
 from api.protocols.rest.errors import error_response
@@ -83,11 +83,24 @@ async def authorize_request(request: RestRequest, operation: Operation | None) -
     request.message = message
     if principal.kind == "anonymous" and (action in ("", ANY_KEY) or (operation and operation.needs_admin)):
         raise access_denied_error(principal, "")
-    if request.url_rule is None:
-        return None  # Quart raises the routing error
-    if operation is None or (not action and principal.kind != "root"):
+    if request.url_rule is not None:  # otherwise Quart raises the routing error
+        await admit_request(request, operation, principal, context, request.url_rule.rule)
+    return None
+
+
+async def admit_request(
+    request: RestRequest,
+    operation: Operation | None,
+    principal: Principal,
+    context: Context | None = None,
+    route: str = "",
+) -> None:
+    """Authorize a request that is authenticated as `principal`, and set its attributes. Raises Refused."""
+    if operation is None or (not operation.action and principal.kind != "root"):
         raise access_denied_error(principal, "call this route")
-    subject = operation.logged_as or request.url_rule.rule.rpartition("/")[2].rpartition(":")[2].rstrip(">")
+    message, action = request.message, operation.action
+    message.notes.action = "" if action == ANY_KEY else action
+    subject = operation.logged_as or route.rpartition("/")[2].rpartition(":")[2].rstrip(">")
     message.notes.operation = f"rest:{message.method} {subject}"
     try:
         version = _parse_names(request, operation)
@@ -109,7 +122,6 @@ async def authorize_request(request: RestRequest, operation: Operation | None) -
     reject_unknown_parameters(request.query, *operation.query)
     honoured = operation.headers + (() if operation.body is None else DIGEST_HEADERS)
     refuse_unsupported_headers(message.method, message.headers, honoured)
-    return None
 
 
 async def hide_missing_object(request: RestRequest, error: Refused) -> TrilithError:

@@ -1,10 +1,10 @@
 """What every view of the REST API uses: the current `request`, and the `services` of the API process."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import cast
 
-import quart
 from werkzeug.local import LocalProxy
 
 from api.core.access.authorizer import Authorizer
@@ -98,11 +98,13 @@ class RestRequest(AdaptedRequest):
         return body
 
 
-request = cast("RestRequest", quart.request)
+current_request = ContextVar[RestRequest]("rest_request")
+
+request = cast("RestRequest", LocalProxy(current_request))
 """The request that is being handled."""
 
-operations = cast("Operations", LocalProxy(lambda: request.services.operations))
+operations = cast("Operations", LocalProxy(current_request, "services.operations"))
 """The operations on the buckets and objects, for the API process that handles the request."""
 
-services = cast("RestServices", LocalProxy(lambda: request.services))
+services = cast("RestServices", LocalProxy(current_request, "services"))
 """The components of the API process that handles the request."""

@@ -184,6 +184,16 @@ class AdmissionTicket(msgspec.Struct, eq=False):
         if authenticated is not None and authenticated.rates is not None:
             self.apply_rate_limit(("user", user), authenticated.rates)
 
+    def acquire_spare_slot(self) -> bool:
+        """Acquire one more slot for concurrent work within the request, and return whether that succeeded. Half of all
+        slots stay free, so that no other request waits because of it."""
+        slots = self.places.slots
+        return 2 * slots.taken < slots.most() and slots.acquire_nowait(self.caller)
+
+    def release_spare_slot(self) -> None:
+        """Release a slot that `acquire_spare_slot` has acquired."""
+        self.places.slots.release(self.caller)
+
     def needs_large_document_slot(self) -> bool:
         return self.large_caller is None and not self.responds
 

@@ -123,6 +123,16 @@ class ObjectOutcome:
     decided_by: str
 
 
+class BatchedOutcome(msgspec.Struct, frozen=True):
+    """How a request inside a batch has ended. The port logs it like a separate request."""
+
+    request: Request
+    status: int
+    code: str
+    seconds: float
+    sent_bytes: int
+
+
 class RequestLogFields(msgspec.Struct):
     """The fields that logs and metrics record about a request: its caller, its operation and the authorization
     decision.
@@ -144,6 +154,7 @@ class RequestLogFields(msgspec.Struct):
     login: str = ""
     """The name of the user who owns the request's access key. In contrast, `user` may be a display name or a role
     session."""
+    batched: list[BatchedOutcome] | None = None
 
     def record_action(self, action: str, resource: str) -> None:
         """Record the action and the resource of the request.

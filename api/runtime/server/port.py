@@ -24,6 +24,7 @@ from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import (
     NO_BODY,
     POLLED_OPERATIONS,
+    BatchedOutcome,
     Handler,
     Request,
     RequestLogFields,
@@ -186,7 +187,7 @@ class ObjectPort:
         """Serve one request of an ASGI server."""
         await self.serve(AsgiExchange(scope, receive, send))
 
-    async def serve(self, exchange: Exchange) -> None:
+    async def serve(self, exchange: Exchange) -> None:  # noqa: PLR0912, PLR0915 - the hot path
         """Serve one request. Raises ClientGone if the client disconnects or the response must be aborted."""
         began = exchange.now()
         request_id = next(self._ids)
@@ -252,6 +253,22 @@ class ObjectPort:
                 self._spans.end_request_span(span, request_id, log_fields.operation, status, code)
             if request is not None:
                 self._audit(request, status, code)
+            if log_fields.batched:
+                self._record_batched_requests(log_fields.batched)
+
+    def _record_batched_requests(self, outcomes: list[BatchedOutcome]) -> None:
+        for request, status, code, seconds, sent in map(msgspec.structs.astuple, outcomes):
+            name, client, method, path = request.request_id, request.client, request.method, request.path
+            notes = request.notes
+            self._counters.record_request(notes.operation, status, code, seconds, seconds)
+            self._request_log.log_request(
+                name, method, path, status, sent, seconds, code, client=client, user=notes.user
+            )
+            if self.observer is not None:
+                self.observer(
+                    FinishedRequest(name, client, method, path, notes, status, code, seconds, request.length, sent)
+                )
+            self._audit(request, status, code)
 
     async def _send_error_response(self, reply: _ResponseWriter, error: TrilithError) -> None:
         if reply.started:  # part of the body was sent: only closing the connection can signal the error
