@@ -21,7 +21,7 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions reference bench bench-hard-drives bench-tests deb site pictures release clean
+.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions reference bench bench-transfers bench-hard-drives bench-tests deb site pictures release clean
 
 help:
 	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
@@ -33,6 +33,7 @@ help:
 	@echo 'make soak MINUTES=60  search for new bugs with new random seeds, full sweeps and mutants'
 	@echo 'make versions   test a cluster with the oldest and the newest library versions that pyproject.toml allows'
 	@echo 'make bench      compare Trilith with other stores, then run the next two targets; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench-transfers  compare trilith sync with mc and rclone; ARGS=... selects files'
 	@echo 'make bench-hard-drives  compare Trilith with MinIO on emulated hard drives; ARGS=... selects rows'
 	@echo 'make bench-tests  run the tests that measure cost and speed'
 	@echo 'make reference  generate the pages in docs/reference from the code'
@@ -110,10 +111,14 @@ bench: setup
 ifeq ($(ARGS),)
 	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
 	@$(MEASURE) minio $(MINIO)
-	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-hard-drives bench-tests)
+	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-transfers bench-hard-drives bench-tests)
 else
 	$(BIN)/python -P -m chaos measure bench $(ARGS)
 endif
+
+bench-transfers: setup
+	@.ci/packages transfers >&2
+	@$(MEASURE) transfers $(ARGS)
 
 bench-hard-drives: setup
 	@.ci/packages hard-drives >&2

@@ -35,6 +35,7 @@ from chaos.bench import (
     saturation,
     snapshots,
     stalls,
+    transfers,
     upkeep,
 )
 from chaos.bench.command_line import (
@@ -889,9 +890,53 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     )
 
 
+@click.command("transfers")
+@click.argument("sets", nargs=-1, type=click.Choice(list(transfers.FILE_SETS)))
+@click.option(
+    "--program",
+    "programs",
+    type=click.Choice(list(transfers.PROGRAMS)),
+    multiple=True,
+    default=list(transfers.PROGRAMS),
+    help="Measure only this program. Repeatable.",
+)
+@click.option("--scale", type=POSITIVE_SECONDS, default=1, help="Multiply the amount of data by this factor.")
+@click.option("--rounds", type=POSITIVE_INT, default=3, show_default=True, help="Number of rounds for each row.")
+@raise_on_first_interrupt()
+@with_benchmark_options
+def measure_transfers(
+    sets: tuple[str, ...], programs: tuple[str, ...], scale: float, rounds: int, folder: Path, json_file: Path | None
+) -> None:
+    """Compare `trilith sync` with `mc mirror` and `rclone sync`, against the same server.
+
+    The SETS of files (default: all) are 20,000 small files, one large file of 1 GiB, and 1,000 small files on a distant
+    server. Needs the programs `mc`, `rclone` and GNU `time`, which `make bench` installs.
+    """
+    for program in sorted({"time", *programs} - {"trilith"}):
+        if shutil.which(program) is None:
+            raise click.ClickException(f"{program} is not installed")
+    click.echo("Each cell has the duration, the CPU time of the program + the server, and the program's peak memory.\n")
+    print_table_header("files", "step", *programs)
+    report = {}
+    for name in sets or transfers.FILE_SETS:
+        files = transfers.FILE_SETS[name].scaled(scale)
+        title = f"{files.count:,} of {human_bytes(files.size)}"
+        title += f", {files.round_trip_s * 1000:.0f} ms away" if files.round_trip_s else ""
+        with temporary_folder(folder) as data:
+            report[title] = transfers.run(data.resolve(), files, programs, rounds)
+        for step, costs in report[title].items():
+            cells = (
+                f"{one.seconds:.2f} s ({one.cpu_s:.1f} + {one.server_cpu_s:.1f} s, {one.memory_bytes / MIB:.0f} MiB)"
+                for one in costs.values()
+            )
+            print_table_row(title, step, *cells)
+        save_json_report(report, json_file)
+
+
 COMMANDS: tuple[click.Command, ...] = (
     bench,
     compare_with_minio,
+    measure_transfers,
     measure_hard_drives,
     measure_hard_drive_upkeep,
     measure_disks,
