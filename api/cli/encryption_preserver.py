@@ -7,7 +7,6 @@ requests the source object's encryption whenever that is stronger than the bucke
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from copy import copy
 from typing import Any, Self
 
 from api.cli.output import print_message
@@ -15,7 +14,8 @@ from api.client.encryption import kms_or_sse_s3_headers
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.encryption import BucketEncryption
-from trilith._client import objects
+from trilith._client import batches, objects
+from trilith._client.batches import Steps
 from trilith._client.http import HttpClient, decode
 from trilith._client.multipart import abort_upload
 from trilith._client.names import Name
@@ -36,35 +36,38 @@ class EncryptionPreserver:
     """Chooses the encryption for objects that are copied or rewritten into a bucket. Prints one note about each result
     that may surprise the user."""
 
-    def __init__(self, client: HttpClient, bucket: str) -> None:
+    def __init__(self, client: HttpClient, bucket: str, learned: _Learned | None = None) -> None:
         self._client = client
         self._bucket = bucket
-        self._learned = _Learned()
+        self._learned = learned or _Learned()
 
     def using(self, client: HttpClient) -> Self:
         """Return a preserver for another thread, which shares what this one has read and printed."""
-        other = copy(self)
-        other._client = client
-        return other
+        return type(self)(client, self._bucket, self._learned)
 
-    def encryption_headers(self, target: Name, source: Name | None = None) -> dict[str, str]:
+    def encryption_headers(self, target: Name, source: Name | None = None) -> Steps[dict[str, str]]:
         """Return the encryption headers to add for `target`, which is a copy or a new version of the object `source`.
         The result is empty if the command's options already specify a key. Raises as `encryption_to_request`."""
         asked = self._headers_from_options
         if asked and asked != kms_or_sse_s3_headers(None):
             return {}
-        if source and (kept := self.encryption_to_request(target, source, self.fetch_object_metadata(source))):
-            return kms_or_sse_s3_headers(kept.get("key"))
+        if source:
+            metadata = yield from self.fetch_object_metadata(source)
+            if kept := self.encryption_to_request(target, source, metadata):
+                return kms_or_sse_s3_headers(kept.get("key"))
         if asked and (default := self._default_encryption(target)) and default.protection_level > 1:
             return kms_or_sse_s3_headers(default.key)
         return {}
 
-    def fetch_object_metadata(self, name: Name) -> dict[str, Any]:
+    def fetch_object_metadata(self, name: Name) -> Steps[dict[str, Any]]:
         """Fetch an object's metadata. Return an empty dict if it cannot be read; the write that follows then reports
         the reason."""
         codes = ("NoSuchKey", "NoSuchVersion", "NoSuchBucket", "MethodNotAllowed", "AccessDenied")
-        with suppress_refused(*codes), self._without_options():
-            return objects.stat(self._client, name)
+        with suppress_refused(*codes):
+            if not self._client.encryption:  # a batch would be sent with these headers
+                return (yield from batches.stat(self._client, name))
+            with self._without_options():
+                return objects.stat(self._client, name)
         return {}
 
     def encryption_to_request(self, target: Name, source: Name, metadata: Mapping[str, Any]) -> dict[str, str] | None:

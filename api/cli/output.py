@@ -2,7 +2,8 @@
 
 import contextlib
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import batched
 
 import click
 
@@ -15,10 +16,12 @@ from cluster.volumes import Capacity
 
 __all__ = [
     "SkippedObjects",
+    "affects_one_object",
     "confirm",
     "describe_space",
     "format_table",
     "print_json",
+    "print_lines",
     "print_message",
     "progress_meter",
 ]
@@ -26,6 +29,15 @@ __all__ = [
 _PER_OBJECT_ERROR_CODES = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
 """The codes of Unavailable errors that affect only one object, so that a command can skip that object. After other
 errors, such as NoQuorum, the next object would fail too."""
+
+
+def affects_one_object(error: TrilithError) -> bool:
+    """Return whether a command can continue with other objects after this error."""
+    if isinstance(error, Unavailable):
+        return error.code in _PER_OBJECT_ERROR_CODES
+    if error.code in ("NoSuchBucket", "InvalidBucketName"):
+        return False
+    return exit_code(error) != CommandExit.UNAUTHORISED or error.code == "AccessDenied"
 
 
 class SkippedObjects:
@@ -41,11 +53,7 @@ class SkippedObjects:
         try:
             yield
         except TrilithError as error:
-            if isinstance(error, Unavailable) and error.code not in _PER_OBJECT_ERROR_CODES:
-                raise
-            if error.code in ("NoSuchBucket", "InvalidBucketName"):
-                raise
-            if exit_code(error) == CommandExit.UNAUTHORISED and error.code != "AccessDenied":
+            if not affects_one_object(error):
                 raise
             self.errors[name] = error
 
@@ -72,6 +80,12 @@ def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") ->
         if click.confirm("Continue?", err=True):
             return
     raise Refused("NotConfirmed", f"{otherwise}; {option} skips this confirmation")
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    """Print many lines to standard output, with one write for each thousand."""
+    for some in batched(lines, 1000, strict=False):
+        click.echo("\n".join(some))
 
 
 def format_table(rows: Sequence[Sequence[str]]) -> str:

@@ -4,10 +4,11 @@ A key may be any text, and only the first slash separates it from the bucket. A 
 target folder, or to an invalid file name, is refused instead of being changed.
 """
 
-import contextlib
+import os
 import re
 import sys
 from collections.abc import Container, Iterable
+from itertools import accumulate
 from pathlib import Path
 
 import click
@@ -74,20 +75,20 @@ def is_local_path(text: str) -> bool:
     return text.startswith("/") or first in (".", "..") or with_forward_slashes(first) != first
 
 
-def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
+def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[str] = ()) -> Path:
     """Return the path below `folder` to which a key that was found under `prefix` is downloaded.
 
     Raises Refused (UnsafeKey) if the key cannot be a file there. That includes a file whose path is one of the
     `folders` that other keys need, such as `a` next to `a/b`.
     """
-    parts = relative_key(prefix, key).split("/")
-    if not all(map(is_valid_file_name, parts)):
+    relative = relative_key(prefix, key)
+    if not all(map(is_valid_file_name, relative.split("/"))):
         raise Refused(
             "UnsafeKey",
             f"key {key!r} cannot be a file below {folder}; download it separately: trilith get BUCKET/KEY FILE",
         )
-    file = folder.joinpath(*parts)
-    if file in folders:
+    file = folder / relative
+    if os.path.normcase(relative) in folders:
         raise Refused(
             "UnsafeKey",
             f"{file} would be both a file and the folder of other keys; download it separately: "
@@ -96,10 +97,11 @@ def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[P
     return file
 
 
-def local_folders_for_keys(folder: Path, keys: Iterable[str], prefix: str) -> set[Path]:
-    """Return all parent folders that downloading these keys requires. Unsafe keys are ignored."""
-    found: set[Path] = set()
-    for key in keys:
-        with contextlib.suppress(Refused):
-            found.update(local_file_for_key(folder, key, prefix).parents)
+def local_folders_for_keys(keys: Iterable[str], prefix: str) -> set[str]:
+    """Return the relative paths of all folders that downloading these keys requires. Unsafe keys are ignored."""
+    paths = (relative_key(prefix, key).rpartition("/") for key in keys)
+    found: set[str] = set()
+    for parent in {parent for parent, _, name in paths if is_valid_file_name(name)}:
+        if all(map(is_valid_file_name, parts := parent.split("/"))):
+            found.update(map(os.path.normcase, accumulate(parts, "{}/{}".format)))
     return found

@@ -18,11 +18,11 @@ def remove_objects(
     names: Iterable[Name],
     *,
     bypass: bool = False,
-    on_locked: Callable[[Name, Refused], None] | None = None,
+    on_refused: Callable[[Name, Refused], None] | None = None,
 ) -> Iterator[Name]:
     """Delete the objects or versions in batches, and yield each name once it is deleted.
 
-    With `on_locked`, a locked version is reported to that callback and does not stop the others.
+    With `on_refused`, a name that is refused is reported to that callback, which raises to stop the others.
     """
     for batch in batched(names, OPERATIONS_MAX, strict=False):
         if len(batch) > 1 and _remove_objects_in_transaction(client, batch, bypass=bypass):
@@ -32,9 +32,9 @@ def remove_objects(
             try:
                 objects.remove(client, name, bypass=bypass)
             except Refused as error:
-                if on_locked is None or error.code != "ObjectLocked":
+                if on_refused is None:
                     raise
-                on_locked(name, error)
+                on_refused(name, error)
             else:
                 yield name
 

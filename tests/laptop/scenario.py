@@ -22,7 +22,7 @@ lazy from hidden import pretend
 lazy import trilith
 lazy from api.cli.main import main as root_command
 lazy from api.cli.objects.equal_files import stat_for_fingerprint
-lazy from api.cli.objects.objects import fetch_objects_into_folder
+lazy from api.cli.objects.folders import StoredListing, fetch_objects_into_folder
 lazy from api.cli.objects.transfers import Transfers
 lazy from api.cli.output import SkippedObjects
 lazy from api.cli.times import parse_time
@@ -33,6 +33,7 @@ lazy from trilith._client.name_collisions import name_collision_error
 lazy from trilith._client.names import Name
 lazy from trilith._client.resume_state import open_resume_file, uploads_folder
 lazy from trilith._client.settings import ConnectionSettings
+lazy from trilith._protocol.schema import ObjectEntry
 
 WITHOUT_CLUSTER = ("login", "profile", "completion", "man", "metrics dashboard", "metrics alerts")
 ALIKE = ("Dir/a", "dir/a", "README", "Readme", "cafe\u0301", "caf\u00e9")
@@ -82,14 +83,16 @@ def check_help_and_refusals():
 def check_files(platform):
     """The parts of a transfer that depend on the system."""
 
-    def write(key, file, _client, _meter, *, is_new):
+    def write(entry, file, _client, _meter, *, is_new):
+        yield from ()
         if is_new and file.exists():
             raise name_collision_error(file)
-        file.write_bytes(key.encode())
+        file.write_bytes(entry.key.encode())
 
     keys, skipped = {*ALIKE, *NOT_ON_WINDOWS}, SkippedObjects()
     with Transfers(ConnectionSettings("http://localhost", "", ""), 1, ProgressMeter(None), skipped) as transfers:
-        fetch_objects_into_folder(dict.fromkeys(sorted(keys), 1), "", Path("names"), transfers, write, lambda _: None)
+        listing = StoredListing(ObjectEntry(key=key, size=1, etag="", created="") for key in sorted(keys))
+        fetch_objects_into_folder(listing, "", Path("names"), transfers, write, lambda _: None)
     assert contents("names") == {key: key.encode() for key in keys - {*skipped.errors}}
     assert {*skipped.errors} - {*ALIKE[1::2]} == {*(NOT_ON_WINDOWS if platform == "win32" else ())}
 

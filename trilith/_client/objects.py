@@ -10,7 +10,8 @@ import os
 import sys
 import threading
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from email.message import Message
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import Any, BinaryIO, cast
 
 lazy from awscrt.checksums import crc64nvme
 
-from trilith._client.http import ATTEMPTS, HttpClient, Response, decode
+from trilith._client.http import ATTEMPTS, HttpClient, decode
 from trilith._client.name_collisions import name_collision_error
 from trilith._client.names import Name
 from trilith._client.paths import bucket_path, copy_headers, object_path, version_query
@@ -27,15 +28,14 @@ from trilith._errors import Corrupt, Refused, Unavailable
 from trilith._protocol.content_check import CHECK_CONTENT
 from trilith._protocol.content_types import guess_content_type
 
+type _Headers = Message | dict[str, str]
+
 _renaming = threading.Lock()
 
 
 def put_file(client: HttpClient, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Upload a regular file in one request, using the size that it has when it is opened."""
-    if file.is_dir():
-        raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
-    if not file.is_file():
-        raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
+    require_regular_file(file)
     with file.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size
         sources: list[_HashingProgressReader] = []
@@ -49,6 +49,14 @@ def put_file(client: HttpClient, file: Path, target: Name, meter: Meter, headers
         sent = {"Content-Type": guess_content_type(file.name), **headers}
         response = client.call("PUT", object_path(target), headers=sent, body=source, size=size)
         return _verify_upload(decode(response, dict[str, Any]), sources[0], target)
+
+
+def require_regular_file(file: Path) -> None:
+    """Check that a path is a regular file or a link to one. Raises Refused (NotAFile, NoSuchFile) otherwise."""
+    if file.is_dir():
+        raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
+    if not file.is_file():
+        raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
 
 
 def upload_standard_input(client: HttpClient, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
@@ -85,31 +93,45 @@ class _HashingProgressReader:
 
 
 def get_file(client: HttpClient, source: Name, file: Path, meter: Meter, *, is_new: bool = False) -> int:
-    """Download an object to a temporary file, check and sync it, and rename it to `file`. Returns the size.
+    """Download an object to a file with `replace_file`, and return its size."""
+
+    def write(sink: BinaryIO) -> int:
+        return (_download if file.exists() and not file.is_file() else _download_with_retries)(
+            client, source, sink, meter
+        )
+
+    return replace_file(file, write, is_new=is_new)
+
+
+def replace_file(file: Path, write: Callable[[BinaryIO], int], *, is_new: bool = False) -> int:
+    """Let `write` fill a temporary file, sync that file, and rename it to `file`. Returns the result of `write`.
 
     Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced. With `is_new`,
     raises Refused (UnsafeKey) if the file exists by now, because a parallel download has another spelling of its name.
     """
-    if file.is_dir():
-        raise Refused("NotAFile", f"{file} is a folder; specify the path of a file")
-    if file.exists() and not file.is_file():
-        with file.open("wb") as special:
-            return _download(client, source, special, meter)
-    file = Path(os.path.realpath(file))
-    file.parent.mkdir(parents=True, exist_ok=True)
+    path, existed = os.fspath(file), os.path.lexists(file)
+    if existed:
+        if file.is_dir():
+            raise Refused("NotAFile", f"{file} is a folder; specify the path of a file")
+        if file.exists() and not file.is_file():
+            with file.open("wb") as special:
+                return write(special)
+        path, existed = os.path.realpath(path), file.exists()
+    if not os.path.isdir(folder := os.path.dirname(path) or "."):
+        os.makedirs(os.path.realpath(folder), exist_ok=True)
     # Avoid `mkstemp`, which on Windows retries almost endlessly in a folder that it may not write to.
-    temporary, mode = file.with_name(f".trilith-{os.urandom(8).hex()}"), 0o600 if file.exists() else 0o666
+    temporary = os.path.join(folder, f".trilith-{os.urandom(8).hex()}")
     try:
-        with open(temporary, "xb", opener=partial(os.open, mode=mode)) as opened:
-            size = _download_with_retries(client, source, opened, meter)
+        with open(temporary, "xb", opener=partial(os.open, mode=0o600 if existed else 0o666)) as opened:
+            size = write(opened)
             opened.flush()
-            if sys.platform != "win32" and file.exists():
+            if sys.platform != "win32" and existed and file.exists():
                 os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
             os.fsync(opened.fileno())
         with _renaming:
-            if is_new and os.path.lexists(file):
+            if is_new and os.path.lexists(path):
                 raise name_collision_error(file)
-            os.replace(temporary, file)
+            os.replace(temporary, path)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)
@@ -141,11 +163,16 @@ def _download_with_retries(client: HttpClient, source: Name, sink: BinaryIO, met
 
 def _download(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) -> int:
     response = client.call("GET", object_path(source), query=version_query(source))
-    length = response.headers.get("Content-Length", "")
+    return write_verified(source, response.headers, response.iter_pieces(), sink, meter)
+
+
+def write_verified(source: Name, headers: _Headers, pieces: Iterable[bytes], sink: BinaryIO, meter: Meter) -> int:
+    """Write the body of a download, and return its size. Raises Corrupt if it lacks the checksum in `headers`."""
+    length = headers.get("content-length", "")
     meter.start(source.key, int(length) if length.isdigit() else None)
-    check = _DownloadChecksum(response)
+    check = _DownloadChecksum(headers)
     size = 0
-    for piece in response.iter_pieces():
+    for piece in pieces:
         check.update(piece)
         sink.write(piece)
         size += len(piece)
@@ -158,11 +185,11 @@ def _download(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) ->
 class _DownloadChecksum:
     """Verifies a download against the checksum that the response declares: SHA-256 or CRC-64/NVME."""
 
-    def __init__(self, response: Response) -> None:
-        declared = response.headers.get("Repr-Digest", "")
+    def __init__(self, headers: _Headers) -> None:
+        declared = headers.get("repr-digest", "")
         self._sha256 = declared if declared.startswith("sha-256=") else ""
         self._hasher = hashlib.sha256()
-        self._crc = "" if self._sha256 else response.headers.get("X-Crc64nvme", "")
+        self._crc = "" if self._sha256 else headers.get("x-crc64nvme", "")
         self._value = 0
         if self._crc:
             self._add: Callable[[bytes, int], int] = crc64nvme

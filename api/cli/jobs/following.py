@@ -110,12 +110,12 @@ def start_job(client: HttpClient, bucket: str, order: JobOrder) -> JobEntry:
     return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", order), JobEntry)
 
 
-def wait_for_job(client: HttpClient, job: JobEntry) -> JobEntry:
+def wait_for_job(client: HttpClient, job: JobEntry, *, quiet: bool = False) -> JobEntry:
     """Poll a job until it finishes, and return its final state. The job keeps running if this command is
     interrupted."""
     answered, error, counted = time.monotonic(), None, 0
     try:
-        with progress_meter(in_bytes=False) as progress:
+        with progress_meter(quiet=quiet, in_bytes=False) as progress:
             progress.start(job.kind, None)
             while job.state == "running":
                 time.sleep(POLL_S)
@@ -174,11 +174,14 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
             print_message(f"  and {job.counts.skipped - len(job.skipped):,} more")
 
 
-def report_job_outcome(client: HttpClient, job: JobEntry, *, waits: bool, as_json: bool) -> None:
+def report_job_outcome(client: HttpClient, job: JobEntry, *, waits: bool, as_json: bool, quiet: bool = False) -> None:
     """Wait for a job if `waits` is set, and print its state. Exit with INCOMPLETE if the job failed, was cancelled or
     skipped a key."""
-    job = wait_for_job(client, job) if waits else job
-    print_job(job, as_json=as_json)
+    job = wait_for_job(client, job, quiet=quiet) if waits else job
+    if as_json or not quiet or job.state != "done" or job.counts.skipped:
+        print_job(job, as_json=as_json)
+    else:
+        warn_about_weak_encryption(job.bucket, job.counts)
     if job.state == "running":
         print_message(_job_still_running_hint(job))
     elif job.state != "done" or job.counts.skipped:

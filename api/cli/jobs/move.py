@@ -7,6 +7,7 @@ import click
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.jobs.following import no_wait_option, print_job_plan, report_job_outcome, start_job
 from api.cli.objects import sharing
+from api.cli.objects.transfers import quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
@@ -17,6 +18,7 @@ from api.core.operations.permissions.sharing_schema import Removal
 from api.protocols.rest.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 from trilith._client import objects
+from trilith._client.batches import run_alone
 from trilith._client.http import HttpClient
 
 
@@ -25,6 +27,7 @@ from trilith._client.http import HttpClient
 @click.argument("target", metavar="BUCKET/KEY", shell_complete=complete_object_name)
 @click.option("-r", "--recursive", is_flag=True, help="Rename a folder: all keys below BUCKET/PREFIX/.")
 @click.option("--overwrite", is_flag=True, help="Replace existing objects at the destination.")
+@quiet_option
 @plan_option
 @no_wait_option
 @uses_object_port
@@ -33,6 +36,7 @@ def mv(
     target: str,
     recursive: bool,
     overwrite: bool,
+    quiet: bool,
     plan: bool,
     no_wait: bool,
     cluster: SelectedCluster,
@@ -61,18 +65,23 @@ def mv(
             if not recursive:
                 if old == (new := names.copy_destination(new, old.key)):
                     raise click.UsageError(f"the source and the destination are both {escape_for_terminal(str(old))}")
-                (_print_move_plan if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
+                if plan:
+                    _print_move_plan(client, old, new, overwrite=overwrite, as_json=as_json)
+                else:
+                    _move_object(client, old, new, overwrite=overwrite, as_json=as_json, quiet=quiet)
             elif plan:
                 print_job_plan(client, old.bucket, order, as_json=as_json)
             else:
-                _rename_folder(client, old.bucket, order, waits=not no_wait, as_json=as_json)
+                _rename_folder(client, old.bucket, order, waits=not no_wait, as_json=as_json, quiet=quiet)
         except Refused as error:
             if error.code != "KeyExists":
                 raise
             raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
-def _rename_folder(client: HttpClient, bucket: str, order: RenameOrder, *, waits: bool, as_json: bool) -> None:
+def _rename_folder(
+    client: HttpClient, bucket: str, order: RenameOrder, *, waits: bool, as_json: bool, quiet: bool
+) -> None:
     """Start a rename, and print what it does to the folder's sharing."""
     removal = Removal(prefixes=(order.prefix,), to_prefix=order.to_prefix if order.to_bucket == bucket else None)
     changes = []
@@ -82,7 +91,7 @@ def _rename_folder(client: HttpClient, bucket: str, order: RenameOrder, *, waits
     if changes and job.state == "running":
         print_message("as soon as the job has checked all keys:")
     sharing.print_sharing(changes)
-    report_job_outcome(client, job, waits=waits, as_json=as_json)
+    report_job_outcome(client, job, waits=waits, as_json=as_json, quiet=quiet)
 
 
 def _print_move_plan(client: HttpClient, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
@@ -103,7 +112,9 @@ def _print_move_plan(client: HttpClient, old: names.Name, new: names.Name, *, ov
         )
 
 
-def _move_object(client: HttpClient, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
+def _move_object(
+    client: HttpClient, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool, quiet: bool
+) -> None:
     """Move one object in a transaction. Raises Refused (KeyExists) if the destination exists and `overwrite` is not
     set."""
     first: dict[str, Any] = {"bucket": new.bucket, "key": new.key} | ({} if overwrite else {"if_none_match": "*"})
@@ -112,7 +123,7 @@ def _move_object(client: HttpClient, old: names.Name, new: names.Name, *, overwr
     else:
         source = {"bucket": old.bucket, "key": old.key}
         kept = EncryptionPreserver(client, new.bucket)
-        metadata = kept.fetch_object_metadata(old)
+        metadata = run_alone(kept.fetch_object_metadata(old))
         first |= {
             "encryption": kept.encryption_to_request(new, old, metadata),
             "storage_class": metadata.get("storage_class"),
@@ -129,5 +140,5 @@ def _move_object(client: HttpClient, old: names.Name, new: names.Name, *, overwr
     sharing.print_sharing(changes := sharing.end_sharing(client, old.bucket, Removal(keys=(old.key,))))
     if as_json:
         print_json({"source": str(old), "target": str(new), **sharing.sharing_field(changes)})
-    else:
+    elif not quiet:
         click.echo(f"moved {escape_for_terminal(str(old))} to {escape_for_terminal(str(new))}")

@@ -163,6 +163,8 @@ def _delete_bucket_contents(client: HttpClient, bucket: names.Name, locked: Skip
     kept: set[str] = set()
 
     def keep(name: names.Name, error: Refused) -> None:
+        if error.code != "ObjectLocked":
+            raise error
         kept.add(name.key)
         locked.errors[f"{name.bucket}/{name.key} version {name.version}"] = error
 
@@ -171,7 +173,7 @@ def _delete_bucket_contents(client: HttpClient, bucket: names.Name, locked: Skip
             entries = (entry for entry in page.versions if entry.delete_marker == markers)
             yield from (names.Name(bucket.bucket, entry.key, entry.version_id) for entry in entries)
 
-    removed = sum(1 for _ in remove_objects(client, listed(markers=False), bypass=bypass, on_locked=keep))
+    removed = sum(1 for _ in remove_objects(client, listed(markers=False), bypass=bypass, on_refused=keep))
     for _ in remove_objects(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
         pass  # keep a locked version's delete marker, or the version would become visible again
     for upload in listings.list_uploads(client, bucket):

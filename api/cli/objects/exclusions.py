@@ -30,7 +30,7 @@ class Exclusions:
 
     def matches(self, path: str) -> bool:
         """Return whether a relative path is excluded. The path of a folder must end with a slash."""
-        return any(one.matches(unicodedata.normalize("NFC", path)) for one in self._patterns)
+        return bool(self._patterns) and any(one.matches(unicodedata.normalize("NFC", path)) for one in self._patterns)
 
     def walk(self, folder: Path, on_error: Callable[[OSError], None]) -> Iterator[tuple[Path, list[str], list[str]]]:
         """Work like `Path.walk`, but neither yield nor enter what is excluded."""

@@ -1,22 +1,28 @@
 """The object commands `trilith put`, `get`, `cat`, `rm` and `stat`."""
 
 import contextlib
-import errno
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any
 
 import click
+import msgspec
 
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects import sharing
 from api.cli.objects.chunks import show_chunks
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.exclusions import Exclusions
-from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
+from api.cli.objects.folders import (
+    StoredListing,
+    fetch_objects_into_folder,
+    list_files_to_upload,
+    refuse_unreadable_file,
+)
+from api.cli.objects.transfers import Transfers, delete_objects, jobs_option, quiet_option
 from api.cli.options import (
     SelectedCluster,
     SizeType,
@@ -30,27 +36,22 @@ from api.cli.options import (
     version_option,
     warn,
 )
-from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
+from api.cli.output import SkippedObjects, print_json, print_lines, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_object_name
 from api.client import comparison, names
 from api.client.endpoint import find_connection_settings
 from api.client.progress import ProgressMeter, escape_for_terminal
-from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
 from api.core.operations.permissions.sharing_schema import SharingChange
 from cluster.errors import Refused
-from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural
-from trilith._client import listings, multipart, objects
+from trilith._client import batches, listings, multipart, objects
+from trilith._client.batches import Steps, run_alone
 from trilith._client.http import HttpClient
 from trilith._client.name_collisions import NameCollisionGuard
 from trilith._client.settings import ConnectionSettings
 from trilith._protocol.content_types import guess_content_type
 from trilith._protocol.schema import ObjectEntry
-
-_PER_FILE_ERRNOS = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
-"""The errno values that affect only one file, so that a recursive download continues. After other errors, such as a
-full disk, the next file would fail too."""
 
 class_option = click.option(
     "--class", "storage_class", metavar="NAME", default="", help="The storage class (default: STANDARD)."
@@ -95,12 +96,12 @@ def put(
     """
     access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
-    upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json, quiet=quiet)
+    upload(access, [source], target, content_type, options, recursive=recursive, as_json=as_json, quiet=quiet)
 
 
 def upload(
     access: ConnectionSettings,
-    source: str,
+    sources: Sequence[str],
     target: str,
     content_type: str | None,
     options: multipart.UploadOptions,
@@ -109,84 +110,127 @@ def upload(
     as_json: bool,
     quiet: bool,
     keeps_encryption: bool = True,
+    plan: bool = False,
 ) -> None:
-    """Upload a file, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps_encryption`, a file
+    """Upload files, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps_encryption`, a file
     gets the encryption of the object that it replaces."""
+    source, goal = sources[0], names.parse_name(target)
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is not a directory; leave out --recursive")
     headers = {"Content-Type": content_type} if content_type else {}
-    stored: list[dict[str, Any]] = []
-    notices: list[str] = []
+    results = Results(partial(_upload_result_line, plan=plan), as_json=as_json, quiet=quiet, plan=plan)
     equal: list[str] = []
-    skipped = SkippedObjects()
-    with (
-        print_results_on_exit(lambda: _upload_result_lines(stored), notices, quiet=as_json or quiet),
-        HttpClient(access) as client,
-        progress_meter(quiet=as_json or quiet) as progress,
-    ):
-        kept = EncryptionPreserver(client, names.parse_name(target).bucket)
+    with results.printed_on_exit(), HttpClient(access) as client, progress_meter(quiet=as_json or quiet) as progress:
+        kept = EncryptionPreserver(client, goal.bucket)
 
         def put_file(
             file: Path, name: names.Name, client: HttpClient, meter: ProgressMeter, *, replaces: bool = True
-        ) -> dict[str, Any]:
-            sent = headers | kept.using(client).encryption_headers(
-                name, name if replaces and keeps_encryption else None
-            )
-            return multipart.put_file(access, client, file, name, meter, sent, options, notices.append)
+        ) -> Steps[dict[str, Any]]:
+            if plan:
+                objects.require_regular_file(file)
+                return {"bucket": name.bucket, "key": name.key, "size": file.stat().st_size}
+            previous = name if replaces and keeps_encryption else None
+            sent = headers | (yield from kept.using(client).encryption_headers(name, previous))
+            return (yield from put_any_file(access, client, file, name, meter, sent, options, results.notices.append))
 
         def put_if_changed(
             file: Path, name: names.Name, client: HttpClient, meter: ProgressMeter
-        ) -> dict[str, Any] | str:
-            entry, kind = find_stored(client, name), content_type or guess_content_type(file.name)
+        ) -> Steps[dict[str, Any] | str]:
+            entry = (yield from find_stored(client, name)) if recursive else None
             with refuse_unreadable_file():
                 if (
                     entry
-                    and entry.content_type == kind
-                    and comparison.has_same_content(client, name.bucket, entry, file)
+                    and entry.content_type == (content_type or guess_content_type(file.name))
+                    and (yield from comparison.has_same_content(client, name.bucket, entry, file))
                 ):
                     return str(name)
-                return put_file(file, name, client, meter, replaces=entry is not None)
+                return (yield from put_file(file, name, client, meter, replaces=entry is not None or not recursive))
 
         def record(result: dict[str, Any] | str) -> None:
             if isinstance(result, str):
                 equal.append(result)
             else:
-                stored.append(result)
+                results.add(result)
 
-        warn(leading_slash_warning(names.parse_name(target).key))
+        def put_files(title: str, files: Iterable[tuple[Path, names.Name]], sizes: Sequence[int]) -> None:
+            with Transfers(access, options.jobs, progress, results.skipped) as transfers:
+                transfers.expect(title, sum(sizes), len(sizes))
+                for (file, name), size in zip(files, sizes, strict=True):
+                    transfers.submit(str(file), size, partial(put_if_changed, file, name), record)
+
+        warn(leading_slash_warning(goal.key))
+        prefix = names.with_trailing_slash(goal.key)
         if source == "-":
             name = names.parse_name_with_key(target)
-            stored.append(
-                objects.upload_standard_input(
-                    client, name, progress, headers | kept.encryption_headers(name, name if keeps_encryption else None)
-                )
-            )
+            sent = headers | run_alone(kept.encryption_headers(name, name if keeps_encryption else None))
+            results.add(objects.upload_standard_input(client, name, progress, sent))
         elif recursive:
-            files, _ = list_files_to_upload(Path(source), names.parse_name(target), skipped, Exclusions())
-            find_stored = comparison.make_object_lookup(client, names.parse_name(target))
-            with Transfers(access, options.jobs, progress, skipped) as transfers:
-                transfers.expect(source, sum(one.size for one in files))
-                for file, name, size in files:
-                    transfers.submit(str(file), size, partial(put_if_changed, file, name), record)
+            folder = Path(source)
+            files, _ = list_files_to_upload(folder, goal, results.skipped, Exclusions())
+            find_stored = comparison.make_object_lookup(client, goal)
+            named = ((folder / one.key, names.Name(goal.bucket, prefix + one.key)) for one in files)
+            put_files(source, named, [one.size for one in files])
+        elif len(sources) > 1:
+            named = ((Path(one), names.Name(goal.bucket, prefix + Path(one).name)) for one in sources)
+            put_files(target, named, [os.path.getsize(one) if os.path.isfile(one) else 0 for one in sources])
         else:
-            name = names.copy_destination(names.parse_name(target), names.with_forward_slashes(source))
-            stored.append(put_file(Path(source), name, client, progress))
-    if as_json:
-        print_json(
-            {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
-        )
-    elif equal and not quiet:
+            name = names.copy_destination(goal, names.with_forward_slashes(source))
+            results.add(run_alone(put_file(Path(source), name, client, progress)))
+    if equal and not (as_json or quiet):
         print_message(f"skipped, because already stored: {len(equal)}")
-    skipped.exit_if_any_skipped()
+    results.finish("stored", {"unchanged": equal} if recursive else {}, are_several=recursive or len(sources) > 1)
 
 
-@contextlib.contextmanager
-def refuse_unreadable_file() -> Iterator[None]:
-    """Raise Refused (CannotRead) in place of an OSError, so that the other files are still uploaded."""
-    try:
-        yield
-    except OSError as error:
-        raise Refused("CannotRead", str(error)) from error
+def put_any_file(
+    access: ConnectionSettings,
+    client: HttpClient,
+    file: Path,
+    name: names.Name,
+    meter: ProgressMeter,
+    headers: dict[str, str],
+    options: multipart.UploadOptions,
+    notify: Callable[[str], None],
+) -> Steps[dict[str, Any]]:
+    """Upload a file in a batch, with its own request or in parts, depending on its size."""
+    return batches.put_file(
+        file, name, headers, lambda sent: multipart.put_file(access, client, file, name, meter, sent, options, notify)
+    )
+
+
+class Results:
+    """What a command has transferred or skipped. Only the form that will be printed is kept, to save memory."""
+
+    def __init__(self, line: Callable[[dict[str, Any]], str], *, as_json: bool, quiet: bool, plan: bool) -> None:
+        self._line, self._as_json, self._quiet, self._plan = line, as_json, quiet, plan
+        self._lines: list[str] = []
+        self._documents: list[dict[str, Any]] = []
+        self.notices: list[str] = []
+        self.skipped = SkippedObjects()
+
+    def add(self, result: dict[str, Any]) -> None:
+        """Record a transfer."""
+        if self._as_json:
+            self._documents.append(result)
+        elif not self._quiet:
+            self._lines.append(self._line(result))
+
+    @contextlib.contextmanager
+    def printed_on_exit(self) -> Iterator[None]:
+        """On exit, print the lines for the work done so far, even after an error. Then print the notices to standard
+        error."""
+        try:
+            yield
+        finally:
+            print_lines(self._lines)
+            for notice in self.notices:
+                print_message(escape_for_terminal(notice))
+
+    def finish(self, field: str, more: dict[str, Any], *, are_several: bool) -> None:
+        """Print the JSON document, with the transfers in `field`. Exit with INCOMPLETE if anything was skipped."""
+        if self._as_json:
+            failed = {"failed": self.skipped.as_json()} if are_several else {}
+            print_json({field: self._documents} | more | failed | ({"dry_run": True} if self._plan else {}))
+        self.skipped.exit_if_any_skipped()
 
 
 def access_with_encryption_and_storage_class(
@@ -198,62 +242,13 @@ def access_with_encryption_and_storage_class(
     )
 
 
-def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
-    for each in made:
-        line = f"stored {escape_for_terminal(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
-        if "parts" in each:
-            line += f" in {plural(each['parts'], 'part')}"
-            line += f", {each['resumed_parts']} of them uploaded earlier" if each["resumed_parts"] else ""
-        yield line
-
-
-class FileToUpload(NamedTuple):
-    """A regular file, the name of its object, and its size when it was listed."""
-
-    path: Path
-    name: names.Name
-    size: int
-
-
-def list_files_to_upload(
-    folder: Path, target: names.Name, skipped: SkippedObjects, excluded: Exclusions
-) -> tuple[list[FileToUpload], set[Path]]:
-    """Return the regular files below a folder, each with its object name, and the paths that are left out.
-
-    A link to a regular file counts as a file. Each path that is left out is printed. The `excluded` paths are
-    in neither result, and are not read.
-
-    A file whose name cannot be a key is added to `skipped`.
-    """
-    if not folder.exists():
-        raise Refused("NoSuchFile", f"{folder} does not exist")
-    if not folder.is_dir():
-        raise Refused("NotAFolder", f"{folder} is not a directory")
-
-    def fail(error: OSError) -> None:
-        raise error  # raise the listing error, because otherwise an unreadable folder would look empty
-
-    found: list[Path] = []
-    left_out: set[Path] = set()
-    for root, folders, files in excluded.walk(folder, on_error=fail):
-        for path in [root / name for name in folders + files]:
-            if path.is_file():
-                found.append(path)
-            elif path.is_symlink() or path.is_junction() or not path.is_dir():
-                left_out.add(path)
-                print_message(
-                    f"left out: {escape_for_terminal(str(path))} "
-                    f"({'a link that does not point to a file' if path.is_symlink() else 'not a regular file'})"
-                )
-    prefix = names.with_trailing_slash(target.key)
-    named: list[FileToUpload] = []
-    for path in sorted(found):
-        with skipped.skip_on_error(str(path)), refuse_unreadable_file():
-            name = names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())
-            if (size := len(name.key.encode())) > KEY_BYTES_MAX:
-                raise Refused("KeyTooLong", f"its key would have {size} bytes; at most {KEY_BYTES_MAX} are allowed")
-            named.append(FileToUpload(path, name, path.stat().st_size))
-    return named, left_out
+def _upload_result_line(stored: dict[str, Any], *, plan: bool) -> str:
+    name = escape_for_terminal(f"{stored['bucket']}/{stored['key']}")
+    line = f"{'would store' if plan else 'stored'} {name} {human_bytes(stored['size'])}"
+    if "parts" in stored:
+        line += f" in {plural(stored['parts'], 'part')}"
+        line += f", {stored['resumed_parts']} of them uploaded earlier" if stored["resumed_parts"] else ""
+    return line
 
 
 @click.command()
@@ -287,7 +282,7 @@ def get(
     """
     download(
         access_with_encryption_and_storage_class(cluster, encryption),
-        source,
+        [source],
         target,
         version,
         jobs,
@@ -300,7 +295,7 @@ def get(
 
 def download(
     access: ConnectionSettings,
-    source: str,
+    sources: Sequence[str],
     target: str,
     version: str | None,
     jobs: int | None,
@@ -309,8 +304,10 @@ def download(
     is_partial: bool,
     as_json: bool,
     quiet: bool,
+    plan: bool = False,
 ) -> None:
-    """Download an object or a folder, for `trilith get` and `trilith cp`."""
+    """Download objects or a folder, for `trilith get` and `trilith cp`."""
+    source = sources[0]
     name = names.parse_name(source, is_partial=is_partial)
     require_recursive_for_partial_name(recursive=recursive, is_partial=is_partial)
     if recursive and target == "-":
@@ -318,105 +315,53 @@ def download(
     if not (recursive or name.key or target == "-"):
         raise click.UsageError(f"{source!r} has no key; write BUCKET/KEY, or fetch the whole bucket with -r")
     refuse_version_with_recursive(version, recursive=recursive)
-    fetched: list[dict[str, Any]] = []
-    skipped = SkippedObjects()
-    with (
-        print_results_on_exit(lambda: _download_result_lines(fetched), quiet=as_json or quiet),
-        HttpClient(access) as client,
-        progress_meter(quiet=as_json or quiet) as progress,
-    ):
+    results = Results(partial(_download_result_line, plan=plan), as_json=as_json, quiet=quiet, plan=plan)
+    with results.printed_on_exit(), HttpClient(access) as client, progress_meter(quiet=as_json or quiet) as progress:
         if target == "-":
             objects.download_to_standard_output(client, names.parse_name_with_key(source, version), progress)
             return
 
         def fetch(
-            key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool = False
-        ) -> dict[str, Any]:
-            size = objects.get_file(client, names.Name(name.bucket, key, version), file, meter, is_new=is_new)
-            return {"key": key, "file": str(file), "size": size}
+            entry: ObjectEntry, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool
+        ) -> Steps[dict[str, Any]]:
+            origin = origins.get(entry.key) or names.Name(name.bucket, entry.key)
+            size = entry.size if plan else (yield from batches.get_file(client, origin, file, meter, is_new=is_new))
+            return {"key": origin.key, "file": str(file), "size": size}
 
-        if recursive:
-            sizes = {entry.key: entry.size for entry in list_downloadable_objects(client, name)}
-            if not sizes:
+        origins: dict[str, names.Name] = {}
+        if recursive or len(sources) > 1:
+            if not recursive:
+                origins = {one.key.rpartition("/")[2]: one for one in map(names.parse_name_with_key, sources)}
+                listing = _describe_objects(access, origins, jobs, results.skipped)
+            elif not (listing := StoredListing(list_downloadable_objects(client, name))):
                 require_objects_below_prefix(client, name)
-            with Transfers(access, jobs, progress, skipped) as transfers:
-                fetch_objects_into_folder(sizes, name.key, Path(target), transfers, fetch, fetched.append)
+            prefix = name.key if recursive else ""
+            with Transfers(access, jobs, progress, results.skipped) as transfers:
+                fetch_objects_into_folder(listing, prefix, Path(target), transfers, fetch, results.add, plan=plan)
         else:
             with _suggest_recursive_on_error(client, name):
-                fetched.append(fetch(*_single_download_target(name, target), client, progress))
-    if as_json:
-        print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
-    skipped.exit_if_any_skipped()
+                file, origin = _single_download_target(name, target), names.Name(name.bucket, name.key, version)
+                size = (
+                    objects.stat(client, origin)["size"] if plan else objects.get_file(client, origin, file, progress)
+                )
+                results.add({"key": name.key, "file": str(file), "size": size})
+    results.finish("fetched", {}, are_several=recursive or len(sources) > 1)
 
 
-class Fetch[T](Protocol):
-    """Downloads one object to its file. `is_new` is for `objects.get_file`."""
+def _describe_objects(
+    access: ConnectionSettings, origins: Mapping[str, names.Name], jobs: int | None, skipped: SkippedObjects
+) -> StoredListing:
+    """Return a listing of the objects that can be read, in which each has its key in `origins`."""
 
-    def __call__(self, key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> T: ...
+    def describe(key: str, client: HttpClient, _: object) -> Steps[ObjectEntry]:
+        return msgspec.convert((yield from batches.stat(client, origins[key])) | {"key": key}, ObjectEntry)
 
-
-def fetch_objects_into_folder[T](
-    sizes: Mapping[str, int],
-    prefix: str,
-    folder: Path,
-    transfers: Transfers,
-    fetch: Fetch[T],
-    record: Callable[[T], object],
-    *,
-    plan: bool = False,
-) -> None:
-    """Submit a `fetch` for each key of `sizes` and its file below the folder. With `plan`, no folder is created.
-
-    Raises Refused (NotAFolder) if `folder` is not a directory and cannot be created.
-    """
-
-    def run(key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> T:
-        with _refuse_unwritable_file():
-            return fetch(key, file, client, meter, is_new=is_new)
-
-    _require_folder(folder)
-    folders, spellings = names.local_folders_for_keys(folder, sizes, prefix), NameCollisionGuard(folder)
-    transfers.expect(str(folder), sum(sizes.values()))
-    for key, size in sizes.items():
-        step = None
-        with transfers.skipped.skip_on_error(key), _refuse_unwritable_file():
-            file = names.local_file_for_key(folder, key, prefix, folders)
-            is_new = not os.path.lexists(file)  # checked first, because a parallel download may create it at any time
-            spellings.reserve_path(file)
-            _require_folder(file.parent)
-            if file.is_symlink() and not file.exists():
-                _require_folder(file.resolve().parent, exists=True)
-            if is_new and not plan:
-                file.parent.mkdir(parents=True, exist_ok=True)  # so that the next key finds another spelling of it
-            step = partial(run, key, file, is_new=is_new)
-        if step is not None:
-            transfers.submit(key, size, step, record)
-
-
-@contextlib.contextmanager
-def _refuse_unwritable_file() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        if error.errno not in _PER_FILE_ERRNOS:
-            raise
-        raise Refused("CannotWrite", str(error)) from error
-
-
-def _require_folder(folder: Path, *, exists: bool = False) -> None:
-    """Check that `folder` is a directory or can be created, and raise Refused (NotAFolder) otherwise. With `exists`, it
-    must already exist.
-
-    No folder is created behind a broken link, because the link may point to a drive that is not mounted.
-    """
-    for path in (folder, *folder.parents):
-        if path.is_dir():
-            return
-        if exists or path.exists(follow_symlinks=False):
-            raise Refused(
-                "NotAFolder",
-                f"{path} is neither a directory nor a link to one; move it away, or mount the drive that it links to",
-            )
+    entries: list[ObjectEntry] = []
+    with Transfers(access, jobs, ProgressMeter(None), skipped) as transfers:
+        transfers.expect("", 0, len(origins))
+        for key in sorted(origins):
+            transfers.submit(str(origins[key]), 0, partial(describe, key), entries.append)
+    return StoredListing(entries)
 
 
 def list_downloadable_objects(client: HttpClient, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
@@ -455,33 +400,19 @@ def _suggest_recursive_on_error(client: HttpClient, name: names.Name) -> Iterato
         raise Refused(error.code, message, detail=error.detail) from error
 
 
-def _single_download_target(name: names.Name, target: str) -> tuple[str, Path]:
+def _single_download_target(name: names.Name, target: str) -> Path:
     folder = Path(target)
     if not (names.with_forward_slashes(target).endswith("/") or folder.is_dir()):
-        return name.key, folder
+        return folder
     file = names.local_file_for_key(folder, name.key, name.key)
-    NameCollisionGuard(folder).reserve_path(file)
-    return name.key, file
+    NameCollisionGuard(folder).reserve_path(file.name)
+    return file
 
 
-def _download_result_lines(files: list[dict[str, Any]]) -> Iterator[str]:
-    for each in files:
-        yield f"fetched {escape_for_terminal(each['file'])} {human_bytes(each['size'])}"
-
-
-@contextlib.contextmanager
-def print_results_on_exit(
-    lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool
-) -> Iterator[None]:
-    """On exit, print `lines` for the work done so far, even after an error. Then print the notices to standard
-    error."""
-    try:
-        yield
-    finally:
-        for line in () if quiet else lines():
-            click.echo(line)
-        for note in notes:
-            print_message(escape_for_terminal(note))
+def _download_result_line(fetched: dict[str, Any], *, plan: bool) -> str:
+    return (
+        f"{'would fetch' if plan else 'fetched'} {escape_for_terminal(fetched['file'])} {human_bytes(fetched['size'])}"
+    )
 
 
 @click.command()
@@ -505,6 +436,8 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Sel
 @version_option("Delete this version permanently.")
 @bypass_option
 @click.option("--keep-sharing", is_flag=True, help="Keep the public access, the links and the permissions of the name.")
+@jobs_option
+@quiet_option
 @plan_option
 @uses_object_port
 def rm(
@@ -514,14 +447,16 @@ def rm(
     version: str | None,
     bypass: bool,
     keep_sharing: bool,
+    jobs: int | None,
+    quiet: bool,
     plan: bool,
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Delete BUCKET/KEY. A missing key is not an error. With versioning, previous versions are kept.
 
-    With --recursive, a missing folder is not an error, and the command stops at the first key that it may not
-    delete.
+    With --recursive, a missing folder is not an error. If an object cannot be deleted, the others are still deleted,
+    and the exit code is 8.
 
     The links to a deleted object or folder end, and so do the folder's public access and the permissions on it.
     """
@@ -537,25 +472,36 @@ def rm(
             sharing.print_sharing(changes)
             return changes
 
-        targets, changes = [where], []
+        keys, changes = [where.key], []
         if recursive:
-            targets = [names.Name(where.bucket, entry.key) for entry in listings.select_objects(client, where)]
+            keys = [entry.key for entry in listings.select_objects(client, where)]
             changes = end_sharing()
-        is_missing = not recursive and objects.is_missing(client, targets[0])
-        targets = [] if is_missing else targets
-        removed = [*map(str, targets if plan else remove_objects(client, targets, bypass=bypass))]
+        is_missing = not recursive and objects.is_missing(client, where)
+        removed, skipped = [] if is_missing else keys, SkippedObjects("could not be deleted")
+        if recursive and not plan:
+            removed = []
+            with (
+                progress_meter(quiet=as_json or quiet, in_bytes=False) as progress,
+                Transfers(find_connection_settings(*cluster), jobs, progress, skipped) as transfers,
+            ):
+                delete_objects(transfers, where.bucket, keys, removed.append, bypass=bypass)
+        elif removed and not plan:
+            objects.remove(client, where, bypass=bypass)
         if not recursive:  # a refused delete must leave the object's links
             changes = end_sharing()
-    if is_missing:
+    if is_missing and not quiet:
         what, hint = ("no such version of", "") if version else ("no object", "; --recursive removes a folder")
         print_message(f"there is {what} {escape_for_terminal(str(where))}, so nothing was removed{hint}")
     if as_json:
-        print_json({"removed": removed, **({"dry_run": True} if plan else {}), **sharing.sharing_field(changes)})
+        more = ({"failed": skipped.as_json()} if skipped.errors else {}) | sharing.sharing_field(changes)
+        print_json(
+            {"removed": [f"{where.bucket}/{key}" for key in removed], **({"dry_run": True} if plan else {}), **more}
+        )
     elif plan:
-        for one in removed:
-            click.echo(f"would delete {escape_for_terminal(one)}")
-    elif recursive:
+        print_lines(f"would delete {escape_for_terminal(f'{where.bucket}/{key}')}" for key in removed)
+    elif recursive and not quiet:
         print_message(f"removed {plural(len(removed), 'object')}")
+    skipped.exit_if_any_skipped()
 
 
 @click.command()

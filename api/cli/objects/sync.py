@@ -24,7 +24,8 @@ import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import Literal
 
@@ -33,32 +34,32 @@ import click
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
 from api.cli.objects.exclusions import Exclusions
-from api.cli.objects.objects import (
+from api.cli.objects.folders import (
     FileToUpload,
+    StoredListing,
     fetch_objects_into_folder,
-    list_downloadable_objects,
     list_files_to_upload,
     refuse_unreadable_file,
-    require_objects_below_prefix,
 )
+from api.cli.objects.objects import list_downloadable_objects, put_any_file, require_objects_below_prefix
 from api.cli.objects.sync_safeguards import (
     ProtectedFolders,
     backup_prefixes,
     find_unmounted_folders,
     record_mount_points,
 )
-from api.cli.objects.transfers import Transfers, jobs_option, quiet_option
+from api.cli.objects.transfers import Transfers, delete_objects, jobs_option, quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
-from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
+from api.cli.output import SkippedObjects, print_json, print_lines, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
 from api.client import comparison, names
 from api.client.endpoint import find_connection_settings
 from api.client.progress import ProgressMeter, escape_for_terminal
-from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
-from cluster.errors import Refused
+from cluster.errors import Corrupt, Refused
 from cluster.text import human_bytes
-from trilith._client import multipart, objects
+from trilith._client import batches, multipart
+from trilith._client.batches import Steps
 from trilith._client.http import HttpClient
 from trilith._client.name_collisions import fold_case_and_unicode
 from trilith._client.names import Name
@@ -171,8 +172,7 @@ def sync(
             else:
                 _sync_to_folder(access, client, names.parse_name(source), Path(target), options, result, progress)
     finally:
-        for line in () if as_json or quiet else _sync_result_lines(result, plan=plan):
-            click.echo(line)
+        print_lines(() if as_json or quiet else _sync_result_lines(result, plan=plan))
     if as_json:
         changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
         failed = result.skipped.as_json()
@@ -229,40 +229,88 @@ def sync_to_bucket(
     progress: ProgressMeter,
 ) -> None:
     """Upload the new and changed files of a folder, and record them in `result`."""
-    remote_objects, spared = _objects_below_prefix(client, target, options.excluded, checked=True)
     files, left_out = list_files_to_upload(folder, target, result.skipped, options.excluded)
-    if options.delete and not files and not result.skipped.errors and remote_objects:
-        raise Refused(
-            "EmptyFolder",
-            f"{folder} has no files{_besides_excluded(options)}, perhaps because its drive is not mounted; "
-            f"nothing was deleted. To delete all objects, run `trilith rm -r {target}`",
-        )
-    kept = EncryptionPreserver(client, target.bucket)
+    prefix, kept = names.with_trailing_slash(target.key), EncryptionPreserver(client, target.bucket)
+    stored = _ObjectsAtTarget(client, target, options.excluded)
 
     def store(
         file: Path, name: Name, entry: ObjectEntry | None, client: HttpClient, meter: ProgressMeter
-    ) -> Change | None:
+    ) -> Steps[Change | None]:
         with refuse_unreadable_file():
-            if entry is not None and _is_file_already_uploaded(client, target.bucket, entry, file, options, equal):
+            if entry and (yield from _is_file_already_uploaded(client, target.bucket, entry, file, options, equal)):
                 return None
-            if not options.plan:
-                headers = kept.using(client).encryption_headers(name, None if entry is None else name)
-                _upload_file(access, client, file, name, meter, equal, headers, options.jobs)
-            return "store", str(name), file.stat().st_size
+            if options.plan:
+                return "store", str(name), file.stat().st_size
+            headers = yield from kept.using(client).encryption_headers(name, None if entry is None else name)
+            size = yield from _upload_file(access, client, file, name, meter, equal, headers, options.jobs)
+            return "store", str(name), size
 
     with (
         open_synced_file_cache(access.endpoint, folder, target, read_only=options.plan) as equal,
         Transfers(access, options.jobs, progress, result.skipped) as transfers,
     ):
-        transfers.expect(str(folder), sum(one.size for one in files))
-        for file, name, size in files:
-            transfers.submit(
-                str(file), size, partial(store, file, name, remote_objects.pop(name.key, None)), result.record
+        transfers.expect(str(folder), sum(one.size for one in files), len(files))
+        for relative, size in files:
+            file, name = folder / relative, Name(target.bucket, prefix + relative)
+            transfers.submit(str(file), size, partial(store, file, name, stored.take(name.key)), result.record)
+        surplus = stored.take_surplus()
+        if options.delete and not files and not result.skipped.errors and surplus:
+            raise Refused(
+                "EmptyFolder",
+                f"{folder} has no files{_besides_excluded(options)}, perhaps because its drive is not mounted; "
+                f"nothing was deleted. To delete all objects, run `trilith rm -r {target}`",
             )
     client.close()  # the server may have closed the idle connection
-    gone = _select_objects_to_delete(folder, target, files, left_out, remote_objects, spared, options, result.skipped)
-    for name in gone if options.plan else remove_objects(client, gone):
-        result.done.append(("delete", f"{name.bucket}/{name.key}", remote_objects[name.key].size))
+    gone = _select_objects_to_delete(folder, target, files, left_out, surplus, stored.spared, options, result.skipped)
+    _delete_from_bucket(access, target.bucket, gone, surplus, options, result, progress)
+
+
+class _ObjectsAtTarget:
+    """Reads the listing of a target while the keys of the source are looked up in ascending order.
+
+    The listing is always ahead of the writes. `spared` has the relative names of the excluded objects.
+    """
+
+    def __init__(self, client: HttpClient, target: Name, excluded: Exclusions) -> None:
+        self.spared: list[str] = []
+        self._entries = _objects_below_prefix(client, target, excluded, self.spared, checked=True)
+        self._next = next(self._entries, None)
+        self._surplus: dict[str, int] = {}
+
+    def take(self, key: str | None) -> ObjectEntry | None:
+        """Return the object with this key, if there is one. The objects before it have no source."""
+        while (entry := self._next) is not None and (key is None or entry.key <= key):
+            self._next = next(self._entries, None)
+            if entry.key == key:
+                return entry
+            self._surplus[entry.key] = entry.size
+        return None
+
+    def take_surplus(self) -> dict[str, int]:
+        """Read the rest of the listing, and return the size of each object that has no source, by its key."""
+        self.take(None)
+        return self._surplus
+
+
+def _delete_from_bucket(
+    access: ConnectionSettings,
+    bucket: str,
+    keys: list[str],
+    sizes: dict[str, int],
+    options: SyncOptions,
+    result: SyncResult,
+    progress: ProgressMeter,
+) -> None:
+    def record(key: str) -> None:
+        result.done.append(("delete", f"{bucket}/{key}", sizes[key]))
+
+    if options.plan:
+        for key in keys:
+            record(key)
+    elif keys:
+        result.skipped.what = "could not be deleted"
+        with Transfers(access, options.jobs, progress, result.skipped) as transfers:
+            delete_objects(transfers, bucket, keys, record)
 
 
 def _select_objects_to_delete(
@@ -274,26 +322,25 @@ def _select_objects_to_delete(
     spared: Iterable[str],
     options: SyncOptions,
     skipped: SkippedObjects,
-) -> list[Name]:
-    """Return the objects that an upload deletes, given the `surplus` keys that have no file.
+) -> list[str]:
+    """Return the keys that an upload deletes, given the `surplus` keys that have no file.
 
     `spared` has the relative names of the excluded objects. Each folder whose drive may not be mounted is added to
     `skipped`. An upload without --delete only records the mount points.
     """
     prefix, deletes = names.with_trailing_slash(target.key), options.delete and not skipped.errors
-    uploaded_backups = {one for file in files for one in backup_prefixes(file.name.key)}
+    uploaded_backups = {one for file in files for one in backup_prefixes(prefix + file.key)}
     kept_backups: set[str] = set()
     keys: list[str] = []
     for key in surplus:
-        path = folder / key.removeprefix(prefix)
         if not options.force and (backups := {*backup_prefixes(key)} - uploaded_backups):
             kept_backups |= backups
-        elif left_out.isdisjoint((path, *path.parents)):
+        elif not left_out or left_out.isdisjoint((path := folder / key.removeprefix(prefix), *path.parents)):
             keys.append(key)
     unmounted = find_unmounted_folders(
         folder,
         target,
-        (file.path for file in files),
+        (file.key for file in files),
         (key.removeprefix(prefix) for key in keys),
         spared,
         forget=deletes and options.force,
@@ -311,7 +358,7 @@ def _select_objects_to_delete(
             "the files of this folder are missing, perhaps because its drive is not mounted; nothing was deleted. "
             "If you have removed the files, run `trilith sync --delete` once with --force",
         )
-    return [] if unmounted else [Name(target.bucket, key) for key in keys]
+    return [] if unmounted else keys
 
 
 def _besides_excluded(options: SyncOptions) -> str:
@@ -331,12 +378,12 @@ def _upload_file(
     equal: SyncedFileCache,
     headers: dict[str, str],
     jobs: int | None,
-) -> None:
-    """Upload a file, and upload it again if it changed during a long upload. Raises Refused (FileChanged) if it changed
-    during every attempt."""
+) -> Steps[int]:
+    """Upload a file, and upload it again if it changed during a long upload. Returns its size. Raises Refused
+    (FileChanged) if it changed during every attempt."""
     for _ in range(_UPLOAD_ATTEMPTS_MAX):
         before, started = stat_for_fingerprint(file), time.monotonic()
-        stored = multipart.put_file(
+        stored = yield from put_any_file(
             access, client, file, name, progress, headers, multipart.UploadOptions(jobs=jobs), print_message
         )
         after = stat_for_fingerprint(file)
@@ -344,18 +391,18 @@ def _upload_file(
         if is_same:
             equal.record_file_matches_object(before, name.key, stored["etag"])
         if is_same or time.monotonic() - started < LONG_UPLOAD_S:
-            return
+            return after.st_size
     raise Refused("FileChanged", f"{file} changed during every upload attempt; sync it later")
 
 
 def _is_file_already_uploaded(
     client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
-) -> bool:
+) -> Steps[bool]:
     file_stat = stat_for_fingerprint(file)
     if entry.unreadable is True or file_stat.st_size != entry.size:
         return False
     is_known = not options.checksum and equal.file_still_matches_object(file_stat, entry.key, entry.etag)
-    if not is_known and not comparison.has_same_content(client, bucket, entry, file):
+    if not is_known and not (yield from comparison.has_same_content(client, bucket, entry, file)):
         return False
     equal.record_file_matches_object(file_stat, entry.key, entry.etag)
     return True
@@ -370,73 +417,87 @@ def _sync_to_folder(
     result: SyncResult,
     progress: ProgressMeter,
 ) -> None:
-    prefix = names.with_trailing_slash(source.key)
-    remote_objects, spared = _objects_below_prefix(client, source, options.excluded)
-    if options.delete and not remote_objects:
-        message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
-        raise Refused("NoSuchKey", message, detail={"status": "404"})
-    if not remote_objects and not spared:
-        require_objects_below_prefix(client, Name(source.bucket, prefix))
-    kept: list[Path] = []
-    protected = ProtectedFolders(
-        folder, (folder / key.removeprefix(prefix) for key in remote_objects), force=options.force
-    )
+    prefix, spared = names.with_trailing_slash(source.key), list[str]()
+    listing = _list_source(client, source, options, spared)
 
-    def fetch(key: str, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool) -> Change | None:
-        entry = remote_objects[key]
-        kept.append(file)
-        if not is_new and file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
+    def relative_names() -> Iterator[str]:
+        return (entry.key.removeprefix(prefix) for entry in listing)
+
+    protected = ProtectedFolders(folder, relative_names(), force=options.force)
+
+    def fetch(
+        entry: ObjectEntry, file: Path, client: HttpClient, meter: ProgressMeter, *, is_new: bool
+    ) -> Steps[Change | None]:
+        if not is_new and (yield from _is_object_already_downloaded(client, source.bucket, entry, file, options)):
             return None
         if not is_new and (reason := protected.find(file.parent)):
             raise Refused("ProtectedFolder", f"{reason}; only --force replaces its files")
         if not options.plan:
-            objects.get_file(client, Name(source.bucket, key), file, meter, is_new=is_new)
+            yield from batches.get_file(client, Name(source.bucket, entry.key), file, meter, is_new=is_new)
             time_ns = round(_object_creation_time_s(entry) * 1000) * 1_000_000
             os.utime(file, ns=(time_ns, time_ns))
         return "fetch", str(file), entry.size
 
-    sizes = {key: entry.size for key, entry in remote_objects.items()}
     with Transfers(access, options.jobs, progress, result.skipped) as transfers:
-        fetch_objects_into_folder(sizes, prefix, folder, transfers, fetch, result.record, plan=options.plan)
+        fetch_objects_into_folder(listing, prefix, folder, transfers, fetch, result.record, plan=options.plan)
     if not options.plan:
-        record_mount_points(folder, source, [*(key.removeprefix(prefix) for key in remote_objects), *spared])
+        record_mount_points(folder, source, chain(relative_names(), spared))
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
-        _delete_extra_files(folder, kept, protected, options, result)
+        _delete_extra_files(folder, relative_names(), protected, options, result)
+
+
+def _list_source(client: HttpClient, source: Name, options: SyncOptions, spared: list[str]) -> StoredListing:
+    """Return the objects to transfer. Raises Refused (NoSuchKey) if the prefix is empty, or if --delete would delete
+    everything."""
+    listing = StoredListing(_objects_below_prefix(client, source, options.excluded, spared))
+    if options.delete and not listing:
+        message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
+        raise Refused("NoSuchKey", message, detail={"status": "404"})
+    if not listing and not spared:
+        require_objects_below_prefix(client, Name(source.bucket, names.with_trailing_slash(source.key)))
+    return listing
 
 
 def _is_object_already_downloaded(
     client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions
-) -> bool:
-    file_stat = file.stat()
-    if file_stat.st_size != entry.size:
+) -> Steps[bool]:
+    if not file.is_file() or (file_stat := file.stat()).st_size != entry.size:
         return False
     if not options.checksum and _mtime_matches_creation_time(file_stat, _object_creation_time_s(entry)):
         return True
-    return comparison.has_same_content(client, bucket, entry, file)
+    return (yield from comparison.has_same_content(client, bucket, entry, file))
 
 
 def _delete_extra_files(
-    folder: Path, kept: list[Path], protected: ProtectedFolders, options: SyncOptions, result: SyncResult
+    folder: Path, kept: Iterable[str], protected: ProtectedFolders, options: SyncOptions, result: SyncResult
 ) -> None:
-    """Delete the files below the folder that are not in `kept`, protected or excluded, and the folders that this leaves
-    empty."""
+    """Delete the files below the folder that are not among the relative names `kept`, protected or excluded, and the
+    folders that this leaves empty."""
 
     def leave_out(error: OSError) -> None:
         print_message(f"left out: {escape_for_terminal(str(error.filename))} ({error.strerror})")
 
-    needed = {file.resolve() for file in kept}  # a link may point to another file in the same folder
-    # The file system may list a name in a different Unicode normalization form.
-    alike = {fold_case_and_unicode(file): file for file in needed}
+    real_folder = cache(os.path.realpath)
 
-    def is_needed(file: Path) -> bool:
-        twin = alike.get(fold_case_and_unicode(file))
-        return file in needed or (twin is not None and twin.exists() and twin.samefile(file))
+    def resolve(path: str) -> str:  # a link may point to another file in the same folder
+        parent, name = os.path.split(path)
+        return os.path.realpath(path) if os.path.islink(path) else os.path.join(real_folder(parent), name)
 
-    plan = [  # list all files before deleting any, because a deletion could break symbolic links
-        (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
+    needed = {resolve(os.path.join(folder, name)) for name in kept}
+    candidates = [  # list all files before deleting any, because a deletion could break symbolic links
+        (root, {root / name: real for name in files if (real := resolve(os.path.join(root, name))) not in needed})
         for root, _, files in options.excluded.walk(folder, on_error=leave_out)
     ]
+    # The file system may list a name in a different case or Unicode normalization form.
+    folded = {fold_case_and_unicode(real) for _, files in candidates for real in files.values()}
+    alike = {name: file for file in needed if (name := fold_case_and_unicode(file)) in folded}
+
+    def is_extra(file: Path, real: str) -> bool:
+        twin = alike.get(fold_case_and_unicode(real))
+        return file.is_file() and not (twin is not None and os.path.exists(twin) and file.samefile(twin))
+
+    plan = [(root, [file for file, real in files.items() if is_extra(file, real)]) for root, files in candidates]
     plan.reverse()  # a folder can be removed only after its subfolders
     for reason in sorted({protected.find(root) for root, others in plan if others} - {""}):
         _print_kept_folder(reason)
@@ -461,54 +522,52 @@ def _sync_between_buckets(
     old, new = names.with_trailing_slash(source.key), names.with_trailing_slash(target.key)
     if source.bucket == target.bucket and (old.startswith(new) or new.startswith(old)):
         raise click.UsageError(f"{source} and {target} overlap; neither may contain the other")
-    originals, spared = _objects_below_prefix(client, source, options.excluded)
-    if options.delete and not originals:
-        message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
-        raise Refused("NoSuchKey", message, detail={"status": "404"})
-    if not originals and not spared:
-        require_objects_below_prefix(client, Name(source.bucket, old))
-    copies, _ = _objects_below_prefix(client, target, options.excluded, checked=True)
-    kept = EncryptionPreserver(client, target.bucket)
+    originals = _list_source(client, source, options, [])
+    copies, kept = _ObjectsAtTarget(client, target, options.excluded), EncryptionPreserver(client, target.bucket)
 
     def copy(
         entry: ObjectEntry, key: str, existing: ObjectEntry | None, client: HttpClient, _: object
-    ) -> Change | None:
+    ) -> Steps[Change | None]:
         origin, goal = Name(source.bucket, entry.key), Name(target.bucket, key)
-        if existing is not None and comparison.is_copy_of(client, (goal, existing), (origin, entry)):
+        if existing is not None and (yield from comparison.is_copy_of(client, (goal, existing), (origin, entry))):
             return None
         if not options.plan:
-            objects.copy(client, origin, goal, kept.using(client).encryption_headers(goal, origin))
+            headers = yield from kept.using(client).encryption_headers(goal, origin)
+            yield from batches.copy(client, origin, goal, headers)
         return "copy", str(goal), entry.size
 
+    copied_backups: set[str] = set()
     with Transfers(access, options.jobs, progress, result.skipped) as transfers:
-        transfers.expect(str(source), len(originals))
-        for entry in originals.values():
+        transfers.expect(str(source), len(originals), len(originals))
+        for entry in originals:
             key = new + entry.key.removeprefix(old)
-            transfers.submit(entry.key, 1, partial(copy, entry, key, copies.pop(key, None)), result.record)
-    if not options.delete or result.skipped.errors:
+            copied_backups.update(backup_prefixes(key))
+            step = partial(copy, entry, key, copies.take(key))
+            transfers.submit(entry.key, 1, step, result.record, may_group=entry.size <= batches.SMALL_BYTES)
+        surplus = copies.take_surplus() if options.delete else {}
+    if result.skipped.errors:
         return
-    copied_backups = {one for key in originals for one in backup_prefixes(new + key.removeprefix(old))}
-    backups = set() if options.force else {one for key in copies for one in backup_prefixes(key)} - copied_backups
+    backups = set() if options.force else {one for key in surplus for one in backup_prefixes(key)} - copied_backups
     for backup in sorted(backups):
         _print_kept_folder(f"{target.bucket}/{backup} is a full backup")
-    gone = [Name(target.bucket, key) for key in copies if backups.isdisjoint(backup_prefixes(key))]
-    client.close()  # the server may have closed the idle connection
-    for name in gone if options.plan else remove_objects(client, gone):
-        result.done.append(("delete", str(name), copies[name.key].size))
+    gone = [key for key in surplus if backups.isdisjoint(backup_prefixes(key))]
+    _delete_from_bucket(access, target.bucket, gone, surplus, options, result, progress)
 
 
 def _objects_below_prefix(
-    client: HttpClient, target: Name, excluded: Exclusions, *, checked: bool = False
-) -> tuple[dict[str, ObjectEntry], list[str]]:
-    """Return the objects to synchronize by their keys, and the relative names of the excluded objects."""
-    below = Name(target.bucket, names.with_trailing_slash(target.key))
-    found, spared = dict[str, ObjectEntry](), list[str]()
+    client: HttpClient, target: Name, excluded: Exclusions, spared: list[str], *, checked: bool = False
+) -> Iterator[ObjectEntry]:
+    """Yield the objects to synchronize in the order of their keys. Add the relative names of the excluded objects to
+    `spared`."""
+    below, previous = Name(target.bucket, names.with_trailing_slash(target.key)), ""
     for entry in list_downloadable_objects(client, below, checked=checked):
-        if excluded.matches(name := entry.key.removeprefix(below.key)):
+        if entry.key <= previous:  # --delete would take this object for one without a source
+            raise Corrupt("BadAnswer", f"the listing of {target} is not in the order of its keys")
+        previous = entry.key
+        if excluded and excluded.matches(name := entry.key.removeprefix(below.key)):
             spared.append(name)
         else:
-            found[entry.key] = entry
-    return found, spared
+            yield entry
 
 
 def _object_creation_time_s(entry: ObjectEntry) -> float:

@@ -45,7 +45,7 @@ class _MountRecord(msgspec.Struct):
 def find_unmounted_folders(
     folder: Path,
     target: Name,
-    files: Iterable[Path],
+    files: Iterable[str],
     surplus: Iterable[str],
     excluded: Iterable[str] = (),
     *,
@@ -54,9 +54,9 @@ def find_unmounted_folders(
 ) -> list[str]:
     """Return the folders that have objects without files, and whose drives may not be mounted.
 
-    `files` are all files below `folder`, and `surplus` are the relative names of the objects that have no file. The
-    folders are returned again by later calls, unless `forget` is true. The folders of the `excluded` objects are only
-    recorded, for a later upload that does not exclude them.
+    `files` are the relative names of all files below `folder`, and `surplus` those of the objects that have no file.
+    The folders are returned again by later calls, unless `forget` is true. The folders of the `excluded` objects are
+    only recorded, for a later upload that does not exclude them.
     """
     root = folder.resolve()
     identity = repr((str(root), target.bucket, with_trailing_slash(target.key)))
@@ -64,7 +64,7 @@ def find_unmounted_folders(
     known = None
     with suppress(OSError, *UNDECODABLE):
         known = msgspec.json.decode(path.read_bytes(), type=_MountRecord)
-    filled = _parent_folders(root, (file.relative_to(folder).as_posix() for file in files))
+    filled = _parent_folders(root, files)
     endangered, spared = _parent_folders(root, surplus), _parent_folders(root, excluded)
     lacking = endangered | spared
     earlier = set() if known is None else known.mounts
@@ -86,10 +86,11 @@ def find_unmounted_folders(
 
 def record_mount_points(folder: Path, source: Name, names: Iterable[str]) -> None:
     """Record the mount points of a downloaded folder for later uploads. `names` are the objects' relative names."""
-    has_file = {name: os.path.isfile(folder / name) for name in names if all(map(is_valid_file_name, name.split("/")))}
-    files = (folder / name for name, exists in has_file.items() if exists)
-    missing = (name for name, exists in has_file.items() if not exists)
-    find_unmounted_folders(folder, source, files, missing, forget=False, read_only=False)
+    files, missing = dict[str, str](), dict[str, str]()  # only the folders matter, so each keeps one name
+    for name in names:
+        if all(map(is_valid_file_name, name.split("/"))):
+            (files if os.path.isfile(os.path.join(folder, name)) else missing)[name.rpartition("/")[0]] = name
+    find_unmounted_folders(folder, source, files.values(), missing.values(), forget=False, read_only=False)
 
 
 def _parent_folders(root: Path, names: Iterable[str]) -> set[str]:
@@ -116,13 +117,14 @@ def backup_prefixes(name: str) -> Iterator[str]:
 
 
 class ProtectedFolders:
-    """The folders in the target of a download that contain a cluster or a full backup. `files` are the paths to which
-    the source's objects are downloaded. With `force`, no folder is protected."""
+    """The folders in the target of a download that contain a cluster or a full backup. `names` are the relative names
+    of the source's objects. With `force`, no folder is protected."""
 
-    def __init__(self, target: Path, files: Iterable[Path], *, force: bool) -> None:
+    def __init__(self, target: Path, names: Iterable[str], *, force: bool) -> None:
         self._target = target
         self._force = force
-        self._downloaded_backups = {one for file in files for one in backup_prefixes(file.as_posix())}
+        above = (target / "_").as_posix().removesuffix("_")
+        self._downloaded_backups = {one for name in names for one in backup_prefixes(above + name)}
         self.find = cache(self._find)
         """Return a description of the protected folder that is or contains a given folder, or an empty string."""
 

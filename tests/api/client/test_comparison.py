@@ -10,6 +10,7 @@ from api.client import comparison
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, error
 from tests.api.client.scripted_client import client_for
+from trilith._client.batches import run_alone
 from trilith._client.names import Name
 from trilith._protocol.schema import ObjectEntry
 
@@ -33,10 +34,12 @@ def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_pa
         steps = [answering(200, json.dumps(FACTS | {"crc64nvme": crc}).encode())] if digest is None else []
         with client_for(*steps) as (_, client):
             entry = ObjectEntry(key="a", size=size, etag="e-1", created=WHEN, sha256=digest)
-            assert comparison.has_same_content(client, "box", entry, file) is equal
+            assert run_alone(comparison.has_same_content(client, "box", entry, file)) is equal
     with client_for(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as (_, client):
-        assert not comparison.has_same_content(
-            client, "box", ObjectEntry(key="a", size=9, etag="replaced-1", created=WHEN), file
+        assert not run_alone(
+            comparison.has_same_content(
+                client, "box", ObjectEntry(key="a", size=9, etag="replaced-1", created=WHEN), file
+            )
         )
 
 
@@ -46,23 +49,19 @@ def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> N
 
     with client_for(answering(200, page(None))) as (script, client):
         find = comparison.make_object_lookup(client, Name("box", "in"))
-        assert [entry and entry.size for entry in (find(client, Name("box", "a")), find(client, Name("box", "b")))] == [
-            9,
-            None,
-        ]
+        first, second = (run_alone(find(client, Name("box", key))) for key in "ab")
+        assert (first.size, second) == (9, None)
     assert "prefix=in%2F" in script.seen[0].target
     found, missing = answering(200, json.dumps(FACTS).encode()), answering(404, error("NoSuchKey"))
     with client_for(answering(200, page("more")), found, missing) as (_, client):
         find = comparison.make_object_lookup(client, Name("box", ""))
-        assert [entry and entry.size for entry in (find(client, Name("box", "a")), find(client, Name("box", "b")))] == [
-            9,
-            None,
-        ]
+        first, second = (run_alone(find(client, Name("box", key))) for key in "ab")
+        assert (first.size, second) == (9, None)
 
 
 def test_who_may_not_list_stores_all_files() -> None:
     with client_for(answering(403, error("AccessDenied"))) as (_, client):
-        assert comparison.make_object_lookup(client, Name("box", ""))(client, Name("box", "a")) is None
+        assert run_alone(comparison.make_object_lookup(client, Name("box", ""))(client, Name("box", "a"))) is None
     missing = answering(404, error("NoSuchBucket"))
     with client_for(missing) as (_, client), pytest.raises(Refused, match="told so"):
         comparison.make_object_lookup(client, Name("box", ""))

@@ -25,17 +25,18 @@ def spellings(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("first", "second"), [("A", "a"), ("D/a", "d/a"), (DECOMPOSED, COMPOSED)])
 def test_a_second_key_for_one_file_is_refused(tmp_path, spellings, first, second):
-    spellings.reserve_path(file := tmp_path / first)
+    spellings.reserve_path(first)
+    file = tmp_path / first
     file.parent.mkdir(exist_ok=True)
     file.touch()
     with pytest.raises(Refused, match="another spelling"):
-        spellings.reserve_path(tmp_path / second)
-    NameCollisionGuard(tmp_path).reserve_path(file)
+        spellings.reserve_path(second)
+    NameCollisionGuard(tmp_path).reserve_path(first)
 
 
 def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_deleted(tmp_path, spellings):
     (tmp_path / DECOMPOSED).touch()
-    spellings.reserve_path(tmp_path / COMPOSED)
+    spellings.reserve_path(COMPOSED)
     (tmp_path / COMPOSED).hardlink_to(tmp_path / DECOMPOSED)
     (tmp_path / COMPOSED.upper()).touch()
     _delete_extra_files(

@@ -111,7 +111,7 @@ def test_the_file_has_the_path_of_its_key(key: str) -> None:
 
 
 def test_keys_that_need_a_file_and_a_folder_of_one_name_are_refused() -> None:
-    folders = names.local_folders_for_keys(FOLDER, ["a", "a//unsafe", "b", "b/c/d", "bb"], "")
+    folders = names.local_folders_for_keys(["a", "a//unsafe", "b", "b/c/d", "bb"], "")
     for key in ("a", "b/c/d", "bb"):
         assert names.local_file_for_key(FOLDER, key, "", folders) == FOLDER / key
     with pytest.raises(Refused, match="would be both a file and the folder of"):
