@@ -32,7 +32,7 @@ from chaos.sim.whole.kept_objects import DurableObjectsClient
 from chaos.sim.whole.site_clients import Site, SiteClients
 from chaos.sim.whole.standby import PromotedStateChecker
 from cluster.limits import MIB
-from cluster.local.standby import read_standby_record
+from cluster.local.standby import REUSED_FOLDER, read_standby_record
 
 ROUNDS = 2
 TIMEOUT_S = 150.0
@@ -198,8 +198,8 @@ class TwoSites:
         """Return the standby to an older copy of its drives."""
         self._record("older copy of the standby")
         site = self._standby
-        # A copy from before the first start would need a new token, because a token works once.
-        if read_standby_record(site.server.folder) is None:
+        # A copy from before the end of the first setup would need a new token, because a token works once.
+        if read_standby_record(site.server.folder) is None or (site.server.folder / REUSED_FOLDER).exists():
             await self._until("the standby does not connect", self._has_connected)
         site.cut_power()
         copies = {drive: drive.copy_contents() for drive in site.server.drives}
