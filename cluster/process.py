@@ -12,7 +12,7 @@ import contextlib
 import ctypes
 import os
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NoReturn
 lazy from argparse import ArgumentParser, Namespace
@@ -81,6 +81,22 @@ def make_parent_death_hook(number: int = signal.SIGTERM) -> Callable[[], None]:
             os._exit(1)
 
     return set_death_signal
+
+
+def release_inherited_files(kept: Collection[int | None]) -> None:
+    """In a fork, release all open files except the standard streams, the `kept` descriptors and the files in which the
+    interpreter describes its code to `perf`.
+
+    Each descriptor is pointed to /dev/null instead of being closed. Its owner does not know that it was released, and
+    would otherwise write to the next file that gets the same number, which may be the database.
+    """
+    for_perf = f"/perf-{os.getpid()}.map", f"/jit-{os.getpid()}.dump"
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, null, *kept}:
+        with contextlib.suppress(FileNotFoundError):  # the descriptor of `listdir` is closed already
+            if not os.readlink(f"/proc/self/fd/{descriptor}").endswith(for_perf):
+                os.dup2(null, descriptor, inheritable=False)
+    os.close(null)
 
 
 def raise_open_files_limit() -> int:

@@ -19,7 +19,7 @@ lazy from setproctitle import setproctitle
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
 from cluster.installed import record_package_install_times
-from cluster.process import READY_VARIABLE, make_parent_death_hook, release_freed_memory
+from cluster.process import READY_VARIABLE, make_parent_death_hook, release_freed_memory, release_inherited_files
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 """The roles whose modules are imported before forking.
@@ -74,10 +74,8 @@ def make_in_fork_node_runner(
 
 def _reset_as_after_exec(command: list[str], ready: int | None, kept: Collection[int]) -> None:
     """Give this process the descriptors, signals and command line that it would have after an exec."""
-    # The closed descriptors include the supervisor's lock, and the pipe whose closing lets `Popen` return in the
-    # parent.
-    for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, ready, *kept}:
-        os.closerange(descriptor, descriptor + 1)  # unlike close, ignores the already closed descriptor of listdir
+    # The released files include the supervisor's lock, and the pipe whose closing lets `Popen` return in the parent.
+    release_inherited_files({ready, *kept})
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # `Popen` has reset these signals, which Python normally ignores
         signal.signal(number, signal.SIG_IGN)
     if ready is not None:

@@ -14,7 +14,7 @@ from typing import NoReturn
 import msgspec
 
 from cluster.errors import Corrupt, Refused, Unavailable
-from cluster.process import CRASH_SIGNALS, make_parent_death_hook
+from cluster.process import CRASH_SIGNALS, make_parent_death_hook, release_inherited_files
 from metaraft.state.machine import UnknownMeaning
 
 
@@ -57,9 +57,7 @@ def _run_child_and_exit(function: Callable[[], bytes], pipe: int) -> NoReturn:
     code = 1
     try:
         faulthandler.disable()
-        for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, pipe}:
-            # Closes inherited files, so that a child that hangs holds no lock.
-            os.closerange(descriptor, descriptor + 1)
+        release_inherited_files({pipe})  # a child that hangs must hold no lock
         with open(pipe, "wb") as opened:
             opened.write(function())
         code = 0

@@ -123,3 +123,27 @@ raise_open_files_limit()
 print(resource.getrlimit(resource.RLIMIT_NOFILE) == (most, most), end="")
 """
     assert subprocess.run([sys.executable, "-P", "-c", code], check=True, stdout=subprocess.PIPE).stdout == b"True"
+
+
+def test_a_fork_releases_inherited_files_without_letting_their_owners_write_to_new_files(tmp_path):
+    """With `-X perf`, the interpreter itself is such an owner."""
+    script = """if True:
+        import fcntl, os, pathlib
+        from cluster.process import release_inherited_files
+        locked, kept = (os.open(name, os.O_CREAT | os.O_RDWR) for name in ("locked", "kept"))
+        fcntl.flock(locked, fcntl.LOCK_EX)
+        release_inherited_files({kept})
+        for number in range(8):
+            os.open(f"new-{number}", os.O_CREAT | os.O_RDWR)
+        os.write(locked, b"stray")
+        os.write(kept, b"wanted")
+        fcntl.flock(os.open("locked", os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        def first_called_afterwards(): pass
+        first_called_afterwards()
+        symbols = pathlib.Path(f"/tmp/perf-{os.getpid()}.map")
+        text = symbols.read_text()
+        symbols.unlink()
+        assert "first_called_afterwards" in text
+    """
+    subprocess.run([sys.executable, "-X", "perf", "-c", script], cwd=tmp_path, check=True)
+    assert {file.name: content for file in tmp_path.iterdir() if (content := file.read_bytes())} == {"kept": b"wanted"}
