@@ -168,7 +168,8 @@ def _run_and_print_store_comparison(
         figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
         print_table_row(row.workload, row.clients, *map(_format_figure, figures))
 
-    click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
+    cores = ", with one core for the server and one for the client" if table.is_pinned else ""
+    click.echo(f"\n{table.title}{cores}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
     rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
     times = [f"{name} CPU" for name in ("Trilith", *table.others)]
     print_table_header("workload", "clients", "Trilith per s", *rates, *times, *ROLES)

@@ -1,7 +1,8 @@
 """Reads the CPU time and the memory of a cluster's processes from /proc."""
 
 import os
-from collections.abc import AsyncIterator
+from collections import defaultdict
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,7 +34,8 @@ class ServerProcesses:
 
     pids: tuple[int, ...]
     extra_pids: frozenset[int] = frozenset()
-    """The extra API processes among `pids`. They exit when the load falls, and their parent then has their CPU time."""
+    """The helpers among `pids`, such as extra API processes. They may exit, and their parent then has their CPU
+    time."""
 
     @classmethod
     def from_cluster(cls, cluster: LocalCluster | ClusterProcesses) -> Self:
@@ -43,15 +45,16 @@ class ServerProcesses:
         return cls(tuple(pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None))
 
     @classmethod
-    def with_children(cls, pids: list[int | None]) -> Self:
-        """Return the processes `pids` together with the extra API processes that they have started."""
-        found = [*filter(None, pids)]
+    def with_children(cls, pids: Iterable[int | None], excluded: Collection[int | None] = ()) -> Self:
+        """Return the processes `pids` and all their descendants, except those that descend through `excluded`."""
+        children = defaultdict[int, list[int]](list)
         for folder in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # the process may have exited
-                parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
-                if parent in pids and b"--extra" in (folder / "cmdline").read_bytes():
-                    found.append(int(folder.name))
-        return cls(tuple(found), frozenset(found).difference(pids))
+                children[int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])].append(int(folder.name))
+        found = [*(own := [*filter(None, pids)])]
+        for pid in found:
+            found += [child for child in children[pid] if child not in excluded and child not in own]
+        return cls(tuple(found), frozenset(found).difference(own))
 
     def cpu_s(self) -> float:
         """Return the total CPU time of the processes and their exited children (utime to cstime in

@@ -32,7 +32,8 @@ BUCKET, CODED_BUCKET = "load", "coded"
 TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
 
 ROLES = {"API": ("api",), "members": ("meta",), "chunk daemons": ("chunk",), "others": ("steward", "supervisor")}
-"""The kinds of Trilith processes for which CPU time is reported, each with the name prefixes of its pid files."""
+"""The kinds of Trilith processes for which CPU time is reported, each with the name prefixes of its pid files. Any
+other process counts for the process that started it."""
 
 _DISKS_PER_HOST = 2  # number of disks on each host
 
@@ -126,8 +127,11 @@ def _make_trilith_store(access: ConnectionSettings, hosts: Sequence[LocalCluster
         # A server with several drives keeps its pid files in a separate work folder.
         configs = (load_supervisor_config(host.folder) for host in hosts)
         files = [file for config in configs for file in config.path(config.run).glob("*.pid")]
+        pids = {file: read_pid(file) for file in files if file.name.startswith(sum(ROLES.values(), ()))}
         found = {
-            role: ServerProcesses.with_children([read_pid(file) for file in files if file.name.startswith(prefixes)])
+            role: ServerProcesses.with_children(
+                (pid for file, pid in pids.items() if file.name.startswith(prefixes)), pids.values()
+            )
             for role, prefixes in ROLES.items()
         }
         if missing := [role for role, servers in found.items() if not servers.pids]:

@@ -3,9 +3,10 @@
 All object stores in a comparison keep running throughout, and receive load one after the other in each round.
 """
 
+import os
 import tempfile
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -27,7 +28,8 @@ class StoreComparison:
     """The definition of one benchmark comparison: how to start the object stores, and which workloads to measure for
     how long.
 
-    `stores` starts and yields Trilith, followed by the object stores named in `others`.
+    `stores` starts and yields Trilith, followed by the object stores named in `others`. If `is_pinned`, all processes
+    of the stores run on one core and the client on another, as if the client had its own machine.
     """
 
     title: str
@@ -36,6 +38,7 @@ class StoreComparison:
     others: Sequence[str] = ("MinIO",)
     rounds: int = 3
     seconds: float = 3
+    is_pinned: bool = False
 
 
 _DEFAULT_BUCKET_WORKLOADS = [name for name, workload in WORKLOADS.items() if workload.bucket == BUCKET]
@@ -44,12 +47,16 @@ _WORKLOADS_FOR_ALL_STORES = [
 ]
 TABLES = {
     "server": StoreComparison(
-        "`server` on one folder with HTTP", partial(running_stores_on_folders, 1), _DEFAULT_BUCKET_WORKLOADS
+        "`server` on one folder with HTTP",
+        partial(running_stores_on_folders, 1),
+        _DEFAULT_BUCKET_WORKLOADS,
+        is_pinned=True,
     ),
     "drives": StoreComparison(
         "`server` on four folders with 2+2 erasure coding and HTTP",
         partial(running_stores_on_folders, 4),
         _DEFAULT_BUCKET_WORKLOADS,
+        is_pinned=True,
     ),
     "hosts": StoreComparison("Three hosts with HTTPS", running_stores_on_three_hosts, [*WORKLOADS]),
     "machine": StoreComparison("One machine with HTTP", running_stores_on_one_machine, _DEFAULT_BUCKET_WORKLOADS),
@@ -58,6 +65,7 @@ TABLES = {
         running_trilith_seaweedfs_garage,
         _WORKLOADS_FOR_ALL_STORES,
         ("SeaweedFS", "Garage"),
+        is_pinned=True,
     ),
 }
 
@@ -87,7 +95,11 @@ def run(
     Raises Refused if the setup is not possible, Unavailable if a store or an operation fails, and OSError if a server
     exits.
     """
-    with tempfile.TemporaryDirectory(dir=folder) as data, table.stores(Path(data).resolve()) as stores:
+    cores = sorted(os.sched_getaffinity(0))
+    with tempfile.TemporaryDirectory(dir=folder) as data, ExitStack() as stop:
+        with _starting_processes_on(cores[:1] if table.is_pinned else cores):
+            stores = stop.enter_context(table.stores(Path(data).resolve()))
+        stop.enter_context(_starting_processes_on(cores[-1:] if table.is_pinned else cores))
         trilith = stores[0]
         for name in table.workloads:
             rounds = [
@@ -102,3 +114,14 @@ def run(
                 measure_workload_round(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.cpu_fractions_by_category()
             on_row(row)
+
+
+@contextmanager
+def _starting_processes_on(cores: Collection[int]) -> Iterator[None]:
+    """Restrict this thread to these cores. The processes that it starts meanwhile keep the restriction."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, cores)
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
