@@ -55,7 +55,7 @@ def in_signed_chunks(access, path, content):
     signer, host = Client(None, access.access_key, access.secret_key), urlsplit(access.endpoint).netloc
     signed = signer.sign("PUT", path, CHUNKS, headers, host)
     previous, framed = signed.seed, []
-    for start in range(0, len(content) + 1, BLOCK_BYTES):
+    for start in (*range(0, len(content), BLOCK_BYTES), len(content)):
         previous = signed.chunk(previous, chunk := content[start : start + BLOCK_BYTES])
         framed.append(b"%x;chunk-signature=%s\r\n%s\r\n" % (len(chunk), previous.encode(), chunk))
     return signed.headers, b"".join(framed)
