@@ -39,8 +39,8 @@ from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands.chunks import AddHolders
-from metaraft.protocol.commands.objects import DeleteObject, PutObject
-from metaraft.protocol.commands.uploads import PutPart
+from metaraft.protocol.commands.objects import DeleteObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import DecodedBatch
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
@@ -118,7 +118,11 @@ _SOLE_VOTER_OPEN_FACTOR = 3
 """How many times longer the database transaction stays open on a cluster's only voter than on other leaders, because
 each of its commits also costs thread switches."""
 
-_OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
+_OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders, SetTags, SetAcl, CreateUpload, AbortUpload})
+
+_COMPLETED_PART_BYTES = 256
+"""What each part of an upload adds to the size of the command that completes it, which reads all parts. The command
+that stores a part has about this size, and costs more."""
 
 type _ReportResults = Callable[[Sequence[Entry], list[list[bytes]]], None]
 
@@ -224,6 +228,8 @@ def _classify_entries_to_apply(entries: Sequence[Entry], size: int) -> _ApplyWor
             command = envelope.command
             if type(command) is PutObject and type(command.body) is Inline:
                 size -= len(command.body.data)
+            elif type(command) is CompleteUpload:
+                size += _COMPLETED_PART_BYTES * abs(command.generation)  # each stored part has raised the generation
             elif type(command) not in _OBJECT_WRITES:
                 if command.heavy:
                     return _ApplyWorkKind.HEAVY

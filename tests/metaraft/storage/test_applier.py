@@ -37,7 +37,8 @@ CASES: dict[str, tuple[Command, bool]] = {
     "many chunks": (put_chunks("k", range(640), ()), False),
     "named like a heavy command": (DeleteObject("b", "copy_object"), True),
     "copy": (CopyObject("b", "large", "b", "copy"), False),
-    "complete": (CompleteUpload("b", "k", b"12345678", 1, (1,), "etag"), False),
+    "complete": (CompleteUpload("b", "k", b"12345678", 1, (1,), "etag"), True),
+    "complete one of many parts": (CompleteUpload("b", "k", b"12345678", 1000, (1,), "etag"), False),
     "dereference": (ReleaseChunkReferences(1000), False),
 }
 
