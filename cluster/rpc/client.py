@@ -36,7 +36,7 @@ from cluster.rpc.frames import (
 from cluster.rpc.handshake import connect, connection_lost_error
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
-from cluster.rpc.trace_context import with_trace_context
+from cluster.rpc.trace_context import SAMPLED, with_trace_context
 
 FILE_NOT_TAKEN = "FileNotTaken"
 """The error code for a passed file descriptor that the socket or the peer cannot accept now. Nothing was done."""
@@ -291,16 +291,9 @@ class _Session:
         self.is_closed = False
         self.batches_until = -inf
         self._connection = connection
-        self._last_id = 0
-        self._next_deadline = inf
+        self.last_id = 0
+        self.next_deadline = inf
         self._alarm = trio.CancelScope()
-
-    def next_request_id(self) -> int:
-        """Return a request id that no call in flight uses."""
-        while True:
-            self._last_id = (self._last_id + 1) % _REQUEST_IDS
-            if self._last_id not in self.calls:
-                return self._last_id
 
     async def run(self) -> str:
         """Run until the connection is lost, fail all its pending calls, and return the reason."""
@@ -320,19 +313,19 @@ class _Session:
 
     def schedule_deadline_check(self, deadline: float) -> None:
         """Make sure that the calls' deadlines are checked no later than this time."""
-        if deadline < self._next_deadline:
-            self._next_deadline = self._alarm.deadline = deadline
+        if deadline < self.next_deadline:
+            self.next_deadline = self._alarm.deadline = deadline
 
     async def _watch_deadlines(self) -> None:
         """Expire RPC calls at their deadlines with one shared timer. A trio cancel scope for each RPC call would cost
         more than the RPC call itself."""
         while True:
-            with trio.CancelScope(deadline=self._next_deadline) as self._alarm:
+            with trio.CancelScope(deadline=self.next_deadline) as self._alarm:
                 await trio.sleep_forever()
             now = trio.current_time()
             for call in [call for call in self.calls.values() if call.deadline <= now]:
                 call.expire()
-            self._next_deadline = min((call.deadline for call in self.calls.values()), default=inf)
+            self.next_deadline = min((call.deadline for call in self.calls.values()), default=inf)
 
     async def _write(self) -> None:
         with suppress(trio.BrokenResourceError):  # the reader task reports why the connection broke
@@ -344,24 +337,24 @@ class _Session:
         try:
             while data := memoryview(await self._connection.receive()):
                 before, self.heard_at = self.heard_at, trio.current_time()
-                for frame in parser.feed(data):
-                    self._receive(frame)
+                self._receive(parser.feed(data))
                 if not self.calls and self.heard_at > before + _INFREQUENT_CALL_GAP_S:
-                    self._next_deadline = self._alarm.deadline = inf
+                    self.next_deadline = self._alarm.deadline = inf
         except (trio.BrokenResourceError, FrameError) as error:
             return str(self.queue.broken or error)
         return f"{self.peer} closed the connection"
 
-    def _receive(self, frame: Frame) -> None:
-        if frame.kind == Kind.RESPONSE:
-            response: Value[bytes] | Error = Value(frame.body)
-        elif frame.kind == Kind.ERROR:
-            response = Error(decode_error(frame.body))
-        else:
-            raise FrameError(f"a server sent a frame of kind {frame.kind}")
-        call = self.calls.pop(frame.request_id, None)
-        if call is not None:  # the response has no pending RPC call if that call was cancelled
-            call.on_response(response)
+    def _receive(self, frames: list[Frame]) -> None:
+        for frame in frames:
+            if frame.kind == Kind.RESPONSE:
+                response: Value[bytes] | Error = Value(frame.body)
+            elif frame.kind == Kind.ERROR:
+                response = Error(decode_error(frame.body))
+            else:
+                raise FrameError(f"a server sent a frame of kind {frame.kind}")
+            call = self.calls.pop(frame.request_id, None)
+            if call is not None:  # the response has no pending RPC call if that call was cancelled
+                call.on_response(response)
 
 
 class Call:
@@ -377,29 +370,38 @@ class Call:
     def send(self, method: int, body: bytes, trace: bytes, space: int, file: int | None = None) -> None:
         """Queue the request. Raises Refused if it is too large, and Unavailable if it cannot be queued or is
         overdue."""
-        session = self._session
-        others, now = len(session.calls), trio.current_time()
-        ms = remaining_ms(self.deadline - now)
-        refused = self._admission_error(others, len(body), ms)
-        if refused is not None:
-            raise refused
-        self._request_id = request_id = session.next_request_id()
+        session, now, size = self._session, trio.current_time(), len(body)
+        calls, limits, queue = session.calls, session.limits, session.queue
+        if size > limits.frame_bytes_max:
+            text = f"a request of {size} bytes is longer than frame_bytes_max"
+            raise Refused("FrameTooLarge", text, limit={"frame_bytes_max": limits.frame_bytes_max})
+        if not (ms := remaining_ms(self.deadline - now)):
+            raise _deadline_before_send_error(session.peer)
+        if len(calls) >= limits.rpc_requests_in_flight_max:
+            raise _overloaded_error(session.peer, "rpc_requests_in_flight_max", limits.rpc_requests_in_flight_max)
+        if queue.bytes and queue.would_overflow(HEADER_BYTES + size):
+            raise _overloaded_error(session.peer, "rpc_send_queue_bytes_max", limits.rpc_send_queue_bytes_max)
+        request_id = session.last_id
+        while (request_id := (request_id + 1) % _REQUEST_IDS) in calls:
+            pass
+        self._request_id = session.last_id = request_id
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
-        frame = with_trace_context(frame, trace)
+        frame = with_trace_context(frame, trace) if SAMPLED else frame
         if file is not None:
-            if not session.queue.try_send_with_descriptor(frame, file):
+            if not queue.try_send_with_descriptor(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
             self._ticket = 0  # this ticket matches no frame in the send queue, so the request counts as sent
         else:
-            self._ticket = session.queue.put(frame)
-            if others:
+            self._ticket = queue.put(frame)
+            if calls:
                 session.batches_until = now + _BATCHING_S
             if now < session.batches_until:
-                session.queue.wake_writer()  # the writer task batches this frame with other calls' frames
+                queue.wake_writer()  # the writer task batches this frame with other calls' frames
             else:
-                session.queue.flush()
-        session.calls[request_id] = self
-        session.schedule_deadline_check(self.deadline)
+                queue.flush()
+        calls[request_id] = self
+        if self.deadline < session.next_deadline:
+            session.schedule_deadline_check(self.deadline)
 
     def shorten_deadline(self, deadline: float) -> None:
         """Move the call's deadline earlier. The failure is always delivered by another task, even if that time has
@@ -417,27 +419,6 @@ class Call:
         peer = self._session.peer
         unanswered = OutcomeUnknown("DeadlineExceeded", f"{peer} did not respond before the deadline")
         self.on_response(Error(unanswered if self._cancel() else _deadline_before_send_error(peer)))
-
-    def _admission_error(self, others: int, size: int, ms: int) -> TrilithError | None:
-        session = self._session
-        limits = session.limits
-        if size > limits.frame_bytes_max:
-            return Refused(
-                "FrameTooLarge",
-                f"a request of {size} bytes is longer than frame_bytes_max",
-                limit={"frame_bytes_max": limits.frame_bytes_max},
-            )
-        if ms == 0:
-            return _deadline_before_send_error(session.peer)
-        if others >= limits.rpc_requests_in_flight_max:
-            limit: dict[str, int | float | str] = {"rpc_requests_in_flight_max": limits.rpc_requests_in_flight_max}
-        elif session.queue.would_overflow(HEADER_BYTES + size):
-            limit = {"rpc_send_queue_bytes_max": limits.rpc_send_queue_bytes_max}
-        else:
-            return None
-        return Unavailable(
-            "Overloaded", f"too many calls or bytes are in flight to {session.peer}", retry_after_s=1.0, limit=limit
-        )
 
     def _unregister(self) -> bool:
         """Stop waiting for the response, and unqueue the request if possible. Return whether it was already sent."""
@@ -462,3 +443,8 @@ class Call:
 
 def _deadline_before_send_error(peer: str) -> Unavailable:
     return Unavailable("DeadlineExceeded", f"the deadline passed before the request to {peer} was sent")
+
+
+def _overloaded_error(peer: str, limit: str, value: int) -> Unavailable:
+    text = f"too many calls or bytes are in flight to {peer}"
+    return Unavailable("Overloaded", text, retry_after_s=1.0, limit={limit: value})

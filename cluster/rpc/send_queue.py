@@ -25,6 +25,7 @@ class SendQueue:
         self._tickets = 0
         self._rest: memoryview | None = None
         self._writer = trio.lowlevel.ParkingLot()
+        self._is_writer_parked = False
         self.broken: trio.BrokenResourceError | None = None
         """The error that broke the connection, or None while the connection is usable."""
         self._space_freed = trio.lowlevel.ParkingLot()
@@ -114,7 +115,8 @@ class SendQueue:
 
     def wake_writer(self) -> None:
         """Wake the writer task, which then sends all frames that are queued by the time it runs."""
-        if self._writer:
+        if self._is_writer_parked:
+            self._is_writer_parked = False
             self._writer.unpark()
 
     async def wait_for_space(self, size: int) -> None:
@@ -128,6 +130,7 @@ class SendQueue:
         try:
             while True:
                 while self._send_nowait():
+                    self._is_writer_parked = True
                     await self._writer.park()
                 if self.broken is not None:
                     raise self.broken

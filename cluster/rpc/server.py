@@ -341,7 +341,7 @@ class _Session:
     def respond(self, kind: Kind, request_id: int, body: bytes) -> None:
         """Queue a response. If it is too long or the queue is full, queue an error instead."""
         queue, limits, size = self._queue, self._server.limits, len(body)
-        if size > limits.frame_bytes_max or queue.would_overflow(HEADER_BYTES + size):
+        if size > limits.frame_bytes_max or (queue.bytes and queue.would_overflow(HEADER_BYTES + size)):
             kind, body = Kind.ERROR, encode_error(_unsendable_response_error(size, limits))
         queue.put(encode(kind, 0, request_id, body))
         if self._responses.is_gathering:
@@ -372,86 +372,78 @@ class _Session:
 
     def _handle_frames(self, frames: Iterator[Frame], queued_max: int, now: float, nursery: trio.Nursery) -> bool:
         """Handle frames until the send queue exceeds `queued_max` bytes. Return whether all frames were handled."""
-        responses, is_done = self._responses, True
+        responses, queue, is_done = self._responses, self._queue, True
         responses.is_gathering = True
         try:
             for frame in frames:
-                self._handle_frame(frame, now, nursery)
-                if self._queue.bytes > queued_max:
+                if frame.kind == Kind.REQUEST:
+                    self._handle_request(frame, now, nursery)
+                else:
+                    self._handle_message(frame)
+                if queue.bytes > queued_max:
                     is_done = False
                     break
             self._service.on_received()
         finally:
             responses.is_gathering = False
-            responses.flush()
+            if responses.queues:
+                responses.flush()
         return is_done
 
-    def _handle_frame(self, frame: Frame, now: float, nursery: trio.Nursery) -> None:
-        kind, method, request_id = frame.kind, frame.method, frame.request_id
-        if kind == Kind.REQUEST:
-            if request_id in self.replies or request_id in self._tasks:
-                raise FrameError(f"request id {request_id} is in flight already")
-            request = Request(frame, deadline_from_remaining_ms(frame.remaining_ms, now), self._peer, self._context)
-            self._context = b""
-            if (files := self._connection.files) and method in self._service.with_file:
-                request.file = files.popleft()
-            refused = self._admission_error(frame)
-            if refused is not None:
-                self.respond(Kind.ERROR, request_id, encode_error(refused))
-            elif (inline := self._service.inline.get(method)) is None or not self._call_inline_handler(
-                inline, request, request_id
-            ):
-                scope = trio.CancelScope(deadline=request.deadline)
-                self._tasks[request_id] = scope
-                nursery.start_soon(self._run_handler, request, request_id, scope)
-            if request.file is not None:
-                os.close(request.file)
-                request.file = None
-        elif kind == Kind.ONE_WAY and method == trace_context.METHOD:
+    def _handle_request(self, frame: Frame, now: float, nursery: trio.Nursery) -> None:
+        method, request_id, replies, tasks = frame.method, frame.request_id, self.replies, self._tasks
+        if request_id in replies or request_id in tasks:
+            raise FrameError(f"request id {request_id} is in flight already")
+        request = Request(frame, deadline_from_remaining_ms(frame.remaining_ms, now), self._peer, self._context)
+        self._context = b""
+        if (files := self._connection.files) and method in self._service.with_file:
+            request.file = files.popleft()
+        refusal: TrilithError | None = None
+        if len(replies) + len(tasks) >= self._in_flight_max:
+            text, limit = "too many requests are in flight on this connection", self._in_flight_max
+            refusal = Unavailable("Overloaded", text, retry_after_s=1.0, limit={"rpc_requests_in_flight_max": limit})
+        elif not frame.remaining_ms:
+            refusal = Unavailable("DeadlineExceeded", "the deadline had passed when the request arrived")
+        elif (inline := self._service.inline.get(method)) is not None:
+            reply = replies[request_id] = Reply(self, request_id)
+            try:
+                inline(request, reply)
+            except trio.WouldBlock:
+                del replies[request_id]
+                self._start_handler(request, request_id, nursery)
+            except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
+                failure = _error_for_caller(self._service, request, error)
+                if reply.is_awaited:
+                    reply.error(failure)
+        elif method in self._service.handlers:
+            self._start_handler(request, request_id, nursery)
+        else:
+            refusal = _no_such_method_error(self._service, method)
+        if refusal is not None:
+            self.respond(Kind.ERROR, request_id, encode_error(refusal))
+        if request.file is not None:
+            os.close(request.file)
+            request.file = None
+
+    def _handle_message(self, frame: Frame) -> None:
+        """Handle a frame that gets no response."""
+        kind, method = frame.kind, frame.method
+        if kind == Kind.ONE_WAY and method == trace_context.METHOD:
             self._context = frame.body
         elif kind == Kind.ONE_WAY:
             if (one_way := self._service.one_way.get(method)) is None:
                 raise FrameError(f"{self._service.name} has no one-way message {method}")
             one_way(Request(frame, inf, self._peer))
         elif kind == Kind.CANCEL:
-            self.replies.pop(request_id, None)
-            running = self._tasks.get(request_id)
-            if running is not None:
+            self.replies.pop(frame.request_id, None)
+            if (running := self._tasks.get(frame.request_id)) is not None:
                 running.cancel()
         else:
             raise FrameError(f"a client sent a frame of kind {kind}")
 
-    def _admission_error(self, frame: Frame) -> TrilithError | None:
-        if len(self.replies) + len(self._tasks) >= self._in_flight_max:
-            return Unavailable(
-                "Overloaded",
-                "too many requests are in flight on this connection",
-                retry_after_s=1.0,
-                limit={"rpc_requests_in_flight_max": self._in_flight_max},
-            )
-        if frame.remaining_ms == 0:
-            return Unavailable("DeadlineExceeded", "the deadline had passed when the request arrived")
-        if frame.method not in self._service.inline and frame.method not in self._service.handlers:
-            return _no_such_method_error(self._service, frame.method)
-        return None
-
-    def _call_inline_handler(
-        self, handler: Callable[[Request, Reply], None], request: Request, request_id: int
-    ) -> bool:
-        """Run an inline handler, which handles a request directly, without a task of its own. Return False if it raised
-        WouldBlock, which defers the request to a task."""
-        reply = Reply(self, request_id)
-        self.replies[request_id] = reply
-        try:
-            handler(request, reply)
-        except trio.WouldBlock:
-            del self.replies[request_id]
-            return False
-        except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
-            failure = _error_for_caller(self._service, request, error)
-            if reply.is_awaited:
-                reply.error(failure)
-        return True
+    def _start_handler(self, request: Request, request_id: int, nursery: trio.Nursery) -> None:
+        self._tasks[request_id] = scope = trio.CancelScope(deadline=request.deadline)
+        nursery.start_soon(self._run_handler, request, request_id, scope)
 
     async def _run_handler(self, request: Request, request_id: int, scope: trio.CancelScope) -> None:
         kind, body = Kind.ERROR, b""

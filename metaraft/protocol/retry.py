@@ -140,7 +140,7 @@ class ClusterView:
         self._picked = 0
         self._seen_ms = 0
         self._seen_at = 0.0
-        self._extension_s = self._extension_until = 0.0
+        self._extension_s = self.extension_until = 0.0
 
     def set_member_slots(self, slots: Sequence[int]) -> None:
         """Update the set of member slots after members were added or removed."""
@@ -163,11 +163,11 @@ class ClusterView:
         reported."""
         extension_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_TIMEOUT_S, DRIVE_WAIT_S)
         if extension_s >= self.deadline_extension_s(now):
-            self._extension_s, self._extension_until = extension_s, now + DEADLINE_EXTENSION_KEPT_S
+            self._extension_s, self.extension_until = extension_s, now + DEADLINE_EXTENSION_KEPT_S
 
     def deadline_extension_s(self, now: float) -> float:
         """Return the extra time that calls currently get because of slow disk syncs."""
-        return self._extension_s if now < self._extension_until else 0.0
+        return self._extension_s if now < self.extension_until else 0.0
 
     def decode_query_result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
         """Decode a query result, and process it with `accept_query_result`."""
@@ -240,7 +240,8 @@ class RetryState:
     def deadline_extension_s(self, now: float) -> float:
         """Return this call's deadline extension, which is the largest extension that has applied since the call
         started."""
-        self._extension_s = max(self._extension_s, self._members.deadline_extension_s(now))
+        if now < self._members.extension_until:
+            self._extension_s = max(self._extension_s, self._members.deadline_extension_s(now))
         return self._extension_s
 
     def next(self, method: Method, body: bytes, now: float) -> Send | Backoff:
