@@ -90,7 +90,9 @@ class Placement[D: Disk]:
         Where several disks (chunk folders) share a physical drive, the first `per_drive` disks of each drive come
         before its other disks. `among` restricts the result to those ids.
         """
-        rounds = defaultdict[int, list[D]](list)
+        if len(self._keyed) == 1 and among is None:
+            return [self._keyed[0][0]]
+        rounds: dict[int, list[D]] = defaultdict(list)
         seen: dict[str, int] = {}
         for _, disk in self.scores(chunk_id, among):
             seen[disk.zone] = number = seen.get(disk.zone, 0) + 1

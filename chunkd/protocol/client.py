@@ -101,6 +101,9 @@ class ChunkClient:
     stays usable after a cancellation.
     """
 
+    connected = False
+    """Whether the connection for calls (as opposed to transfers) is established."""
+
     cached_files: CachedFiles | None = None
     """A reader that takes the daemon's files directly from the page cache. Set only if the daemon is on this host, and
     has offered its folder in the last `status` response on the current connection."""
@@ -134,6 +137,7 @@ class ChunkClient:
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
     def _on_connection_change(self, connected: bool) -> None:
+        self.connected = connected
         self.connections += connected
         self._call_bytes_max = (
             min(messages.CALL_BYTES_MAX, self._config.limits.frame_bytes_max // 2) if connected else 0
@@ -147,11 +151,6 @@ class ChunkClient:
         """Return a client for the same daemon that expects the disk `disk_id`."""
         node = msgspec.structs.replace(self._node, disk_id=disk_id.hex())
         return ChunkClient(node, self._config, self._me, self._hash_lists)
-
-    @property
-    def connected(self) -> bool:
-        """Whether the connection for calls (as opposed to transfers) is established."""
-        return self._channel.connected
 
     async def wait_connected(self) -> None:
         """Wait until the connection for calls is established."""

@@ -24,6 +24,7 @@ import mmap
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from math import inf
+from operator import attrgetter
 
 import trio
 
@@ -51,6 +52,8 @@ TRIM_S = 10.0
 
 SCARCE_TRIM_S = 0.5
 """That interval under a small memory limit. It is shorter than the time that a command needs to start."""
+
+_length_of: Callable[[_BufferWaitQueue], int] = attrgetter("length")
 
 
 class Buffer:
@@ -201,7 +204,7 @@ class BufferPool:
     @property
     def total_waiting_tasks(self) -> int:
         """The number of tasks that are waiting for a buffer of any kind."""
-        return sum(queue.length for queue in self._queues)
+        return sum(map(_length_of, self._queues))
 
     @property
     def has_memory_for_slow_uploads(self) -> bool:
@@ -400,7 +403,8 @@ class BufferPool:
                 held[caller] = left
         if memory is not None:
             kind.spare.append(memory)
-        self._grant_buffers_to_waiters()
+        if any(map(_length_of, self._queues)):
+            self._grant_buffers_to_waiters()
 
     def _grant_buffers_to_waiters(self) -> None:
         queues = [queue for queue in self._queues if queue.length]

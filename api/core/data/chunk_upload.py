@@ -23,7 +23,6 @@ from contextvars import copy_context
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
-from weakref import WeakSet
 
 import trio
 
@@ -82,8 +81,8 @@ class UploadResources:
     late_acks: LateAckReporter
     repair_reports: UnderReplicationReporter
     stragglers: dict[ChunkUpload, None]
-    small_uploads: WeakSet[object] = field(default_factory=WeakSet)
-    large_uploads: WeakSet[object] = field(default_factory=WeakSet)
+    small_uploads: set[object] = field(default_factory=set)
+    large_uploads: set[object] = field(default_factory=set)
     space_waits: SpaceWaits | None = None
     spools: SpoolFolder | None = None
 
@@ -132,16 +131,17 @@ class ChunkUpload(abc.ABC):
         targets = shared.nodes.write_targets(info)
         self._zones, self._both_zones = targets.zones, targets.both_zones
         self._has_waited = False
+        self._disks = disks = scheme.disks
+        self._began = trio.current_time()
         best = shared.nodes.candidate_daemons_for_write(
-            chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS, scheme.files_per_drive_max
+            chunk.chunk_id, info, scheme.pool, 2 * disks + SPARE_DISKS, scheme.files_per_drive_max
         )
         self._usable = {node.disk_id: node for node in best}
-        self._failing = shared.nodes.failing_disks(self._usable)
+        self._failing = shared.nodes.failing_disks(self._usable, self._began)
         similar = shared.small_uploads if chunk.size <= CALL_BYTES_MAX else shared.large_uploads
-        self._uploads_per_disk = len(similar) * scheme.disks // max(1, len(self._zones.by_disk))
+        self._uploads_per_disk = len(similar) * disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
         self._space = space
-        self._began = trio.current_time()
         self._deadline = self._began + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
         # The value is None for the put of a small replica or fragment, which cannot be cancelled.
@@ -149,6 +149,7 @@ class ChunkUpload(abc.ABC):
         self._timed_out: set[bytes] = set()  # the disks that will be tried again
         self._errors: dict[str, str] = {}  # the last error of each daemon
         self._full: list[bytes] = []
+        self._is_decided = False
         self._decided = trio.Event()
         self._durable_at = 0.0
         self._failure: Unavailable | None = None
@@ -172,7 +173,7 @@ class ChunkUpload(abc.ABC):
     @property
     def has_leftover_transfers(self) -> bool:
         """Whether some transfers are still in flight although the chunk is already durable or has failed."""
-        return self._decided.is_set() and bool(self._running)
+        return self._is_decided and bool(self._running)
 
     def cancel_transfers(self) -> None:
         """Cancel the transfers in flight, and start no others."""
@@ -198,7 +199,7 @@ class ChunkUpload(abc.ABC):
         self._committed = True
         for put in self.acks.keys() - self._in_commit:
             self._report_late_ack(put)
-        self._maybe_report_under_replicated()
+        self._report_replication()
 
     def abandon(self, *, is_refused: bool) -> None:
         """Cancel the transfers because the upload has failed.
@@ -250,47 +251,58 @@ class ChunkUpload(abc.ABC):
     # ---- transfers of replicas and fragments to disks
 
     def _acks_for_file(self, number: int) -> tuple[Ack, ...]:
-        return tuple(Ack(put.disk_id, seen) for put, seen in self.acks.items() if put.number == number)
+        return tuple([Ack(put.disk_id, seen) for put, seen in self.acks.items() if put.number == number])
 
     def _report_late_ack(self, put: DiskPut) -> None:
         late = StoredChunk(*self.files[put.number], (Ack(put.disk_id, self.acks[put]),))
         self._shared.late_acks.add(self._scheme, late)
 
-    def _maybe_report_under_replicated(self) -> None:
+    def _report_replication(self) -> None:
+        """Report a committed chunk to the steward if it stays under-replicated."""
         repair_reports = self._shared.repair_reports
-        if self._committed and self._running:
+        if self._running:
             repair_reports.record_transfers_in_flight(self, self.files[0][0])
-        elif self._committed:
+        else:
             repair_reports.record_transfers_finished(self)
             if not self._is_fully_stored(self.acks):
                 repair_reports.add(self.files[0][0])
 
     def _advance_upload(self) -> None:
-        """Start the missing transfers, decide the outcome if possible, and release the buffer if no transfer is
-        running."""
+        """Start the missing transfers, and fail the upload if the chunk cannot become durable with them."""
         for put in self._additional_puts_to_start([*self.acks, *self._running]) if self._usable else ():
             self._start_put(self._usable[put.disk_id], put)
-        if not self._decided.is_set():
-            if self.is_durable(self._zones, self.acks) and not (
-                self._both_zones and self._should_wait_for_both_zones(self._both_zones)
-            ):
-                self._decided.set()
-                self._timed_out = set()
+        chosen = [*self.acks, *self._running]
+        if not (self._is_decided or self._timed_out or self.is_durable(self._zones, chosen)):
+            text, disks = self._explain_too_few_disks(chosen)
+            with_space = self._zones.is_durable(self._scheme, disks + self._full)
+            reasons = "; ".join(map(": ".join, self._errors.items())) or "no other disk is up"
+            self._failure = write_refused_error(f"{text}: {reasons}", is_for_lack_of_space=with_space)
+            self._is_decided = True
+            self._decided.set()
+            self.cancel_transfers()
+        self._check_outcome()
+
+    def _check_outcome(self) -> None:
+        """End the wait for the chunk if it is durable, and release the buffer if no transfer can need it."""
+        if (
+            self.acks
+            and not self._is_decided
+            and self.is_durable(self._zones, self.acks)
+            and not (self._both_zones and self._should_wait_for_both_zones(self._both_zones))
+        ):
+            self._is_decided = True
+            self._decided.set()
+            self._timed_out.clear()
+            if self._running:
                 self._durable_at = trio.current_time()
                 if self._shared.buffers.chunk_buffer_waiters:
                     self.cancel_transfers_soon()
                 elif self._chunk is not None:
                     self._shared.stragglers[self] = None
-            elif not self._timed_out and not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):
-                text, disks = self._explain_too_few_disks(chosen)
-                with_space = self._zones.is_durable(self._scheme, disks + self._full)
-                reasons = "; ".join(map(": ".join, self._errors.items())) or "no other disk is up"
-                self._failure = write_refused_error(f"{text}: {reasons}", is_for_lack_of_space=with_space)
-                self._decided.set()
-                self.cancel_transfers()
         if not (self._running or self._timed_out):
             self._usable.clear()
-        self._maybe_release_buffer()
+        if not self._usable:
+            self._maybe_release_buffer()
 
     def _should_wait_for_both_zones(self, both_zones: Zones) -> bool:
         """Return whether to wait for the running puts, because without them the chunk would not survive the loss of
@@ -327,7 +339,7 @@ class ChunkUpload(abc.ABC):
                 self._deadline = trio.current_time() + self._shared.config.timings.request_deadline_s
                 break
         self._timed_out.discard(node.disk_id)
-        if not self._decided.is_set():
+        if not self._is_decided:
             self._advance_upload()
 
     def _cancel_transfers_at(self, healthy_at: float) -> None:
@@ -432,10 +444,14 @@ class ChunkUpload(abc.ABC):
             self.acks[put] = self._seen
         elif not failed:
             self._usable.clear()
-        self._advance_upload()
-        self._maybe_report_under_replicated()
-        if acked and self._committed:
-            self._report_late_ack(put)
+        if acked and not (self._failing or self._errors):
+            self._check_outcome()  # the same disks are chosen as before, so the plan stands
+        else:
+            self._advance_upload()
+        if self._committed:
+            self._report_replication()
+            if acked:
+                self._report_late_ack(put)
 
     def _record_put_error(self, node: ChunkClient, put: DiskPut, error: Exception) -> None:
         name = self.files[put.number][0]
@@ -450,7 +466,7 @@ class ChunkUpload(abc.ABC):
         elif (
             error.code in TIMEOUT_CODES
             and node.disk_id in self._usable
-            and not (self._decided.is_set() or self._shared.nursery.cancel_scope.cancel_called)
+            and not (self._is_decided or self._shared.nursery.cancel_scope.cancel_called)
             and self._shared.nodes.may_wait_for_drive(node, self._began)
         ):
             self._timed_out.add(node.disk_id)

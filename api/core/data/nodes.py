@@ -296,16 +296,14 @@ class Nodes:
         A daemon that has not reported a status yet counts as healthy. A small write may use the reserve of a full disk.
         """
         targets = self.write_targets(space)
-        disk_ids = targets.disks_across_zones(scheme.pool)
-
-        def check_disks(some: list[bytes]) -> Unavailable | None:
-            return too_few_disks_error(
-                targets.zones,
-                scheme,
-                {one: self._disk_state(one, is_small=is_small) for one in some if self._is_disk_up(one)},
-            )
-
-        return check_disks(disk_ids[: 2 * scheme.disks]) and check_disks(disk_ids)  # a few disks usually suffice
+        states: dict[bytes, str] = {}
+        for disk_id in targets.disks_across_zones(scheme.pool):
+            if (node := self._nodes.get(disk_id)) is not None and self._is_up(node):
+                states[disk_id] = self._disk_state(disk_id, is_small=is_small)
+                # A few disks usually suffice.
+                if len(states) == 2 * scheme.disks and too_few_disks_error(targets.zones, scheme, states) is None:
+                    return None
+        return too_few_disks_error(targets.zones, scheme, states)
 
     def candidate_daemons_for_write(
         self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
@@ -316,28 +314,33 @@ class Nodes:
         healthy, only those are returned.
         """
         placement, now = self.write_targets(space).placement(pool), trio.current_time()
-
-        best = [disk.disk_id for disk in placement.order(chunk_id, None, per_drive)[:count]]
-        if (
-            all(map(self._is_disk_up, best))
-            and not self.failing_disks(best)
-            and not any(self._slow[one].is_slow(now) for one in best)
-        ):
-            return [self._nodes[disk_id] for disk_id in best]
+        best = []
+        for disk in placement.order(chunk_id, None, per_drive)[:count]:
+            node = self._nodes.get(disk_id := disk.disk_id)
+            if (
+                node is None
+                or not self._is_up(node)
+                or self._is_failing(disk_id, now)
+                or self._slow[disk_id].is_slow(now)
+            ):
+                break
+            best.append(node)
+        else:
+            return best
         order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()}, per_drive)]
         failing = self.failing_disks(order)
         order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
         return [self._nodes[disk_id] for disk_id in order]
 
-    def failing_disks(self, disk_ids: Iterable[bytes]) -> set[bytes]:
+    def failing_disks(self, disk_ids: Iterable[bytes], now: float | None = None) -> set[bytes]:
         """Return the disks on which a put is likely to fail, because they are full, have just failed, or are not
         reliably up."""
-        now = trio.current_time()
-        return {one for one in disk_ids if self._disk_state(one) != "ok" or self._is_backing_off(one, now)}
+        now = trio.current_time() if now is None else now
+        return {one for one in disk_ids if self._is_failing(one, now)}
 
     def is_failing(self, node: ChunkClient) -> bool:
         """Return whether a put to this daemon is likely to fail."""
-        return bool(self.failing_disks([node.disk_id]))
+        return self._is_failing(node.disk_id, trio.current_time())
 
     def is_responsive(self, disk_id: bytes) -> bool:
         """Return whether a read from this disk is likely to get a response."""
@@ -406,9 +409,6 @@ class Nodes:
         finally:
             latency.in_flight -= 1
 
-    def _is_disk_up(self, disk_id: bytes) -> bool:
-        return disk_id in self._nodes and self._is_up(self._nodes[disk_id])
-
     def _is_up(self, node: ChunkClient) -> bool:
         return node.connected and node.name not in self._unused
 
@@ -420,6 +420,10 @@ class Nodes:
             return "ok"
         has_reserve = is_small and status.bytes_free > self._config.limits.disk_reserve_bytes // 2
         return "ok" if has_reserve and status.state == "full" else status.state
+
+    def _is_failing(self, disk_id: bytes, now: float) -> bool:
+        status = self._status.get(disk_id)
+        return (status is not None and status.state != "ok") or self._is_backing_off(disk_id, now)
 
     def _is_backing_off(self, disk_id: bytes, now: float) -> bool:
         """Return whether the disk's daemon has just failed, or is not reliably up."""

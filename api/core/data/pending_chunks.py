@@ -50,6 +50,7 @@ class PendingChunks:
         self._trace_id = trace_id
         self._chunks: dict[bytes, ChunkUpload] = {}
         self._info: SpaceInfo | None = None
+        self._is_abandoned = False
         self.is_small = False  # whether the upload may use the reserve of a full disk
 
     async def check_enough_disks(self) -> None:
@@ -60,7 +61,8 @@ class PendingChunks:
         nodes = self._shared.nodes
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
-        info = await self._read_disks_and_revision(deadline=deadline)
+        info = nodes.space.recent_info(now) or await self._read_disks_and_revision(deadline=deadline)
+        self._info = info
         if nodes.too_few_disks_error(info, self.scheme, is_small=self.is_small) is None:
             return
         info = await self._read_disks_and_revision(since=now, deadline=deadline)
@@ -148,7 +150,7 @@ class PendingChunks:
         if upload is None:
             shared, scheme, info = self._shared, self.scheme, self._info
             assert info is not None, "check_disks() must be called before the first chunk is stored"
-            if not self._chunks and chunk.size <= CALL_BYTES_MAX:
+            if not (self._chunks or self._is_abandoned) and chunk.size <= CALL_BYTES_MAX:
                 shared.small_uploads.add(self)
             else:
                 shared.small_uploads.discard(self)
@@ -170,7 +172,7 @@ class PendingChunks:
     def prepare_commit(self) -> tuple[StoredChunk, ...]:
         """Return all chunks with the acknowledgements that their disks have sent so far, for inclusion in a metadata
         commit."""
-        return tuple(chunk.prepare_commit() for chunk in self._chunks.values())
+        return tuple([chunk.prepare_commit() for chunk in self._chunks.values()])
 
     def mark_committed(self) -> None:
         """Record that the result of the last `prepare_commit()` has been committed. Later acknowledgements are reported
@@ -183,6 +185,7 @@ class PendingChunks:
     def abandon(self, *, is_refused: bool) -> None:
         """Cancel all transfers because the upload has failed. `is_refused` means that the commit has certainly not
         taken effect."""
+        self._is_abandoned = True
         self._shared.small_uploads.discard(self)
         self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():

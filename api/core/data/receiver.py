@@ -21,6 +21,7 @@ that order.
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from functools import partial
 from math import inf
+from operator import attrgetter
 
 import trio
 
@@ -77,6 +78,7 @@ within its limit of 4,096 chunk references.
 The size limit of the commit command may lower this number.
 """
 
+_length_of = attrgetter("length")
 
 type Packet = bytes | bytearray | memoryview
 """A piece of a request body. Its memory may be overwritten once the next piece is requested."""
@@ -151,6 +153,8 @@ class BodyReceiver:
         Raises the same errors as `Writer.store`.
         """
         self._announced = size
+        if size is not None:
+            self._pending.choose_scheme_for_size(size)
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
         # A small body gets no cancel scope, because aborting its upload early would save little.
@@ -212,7 +216,7 @@ class BodyReceiver:
     async def _receive(self, body: AsyncIterable[Packet], size: int | None) -> ReceivedBody:
         inline = await self._consume_body(body, size)
         if inline is None:
-            if not self._refs:
+            if size is None and not self._refs:
                 self._pending.choose_scheme_for_size(self._size)
             if self._buffer is not None:
                 # The last chunk is stored in this task instead of a background task.
@@ -228,8 +232,8 @@ class BodyReceiver:
         assert inline is not None or self._digested == self._size, (
             "the body was stored before all of its bytes were digested"
         )
-        chunks = tuple(ref for ref in self._refs if ref is not None)
-        assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
+        chunks = tuple(filter(None, self._refs))
+        assert inline is not None or sum(map(_length_of, chunks)) == self._size, "chunks do not add up to the body"
         return ReceivedBody(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
     async def _prepare_to_store_chunks(self) -> None:
@@ -344,7 +348,8 @@ class BodyReceiver:
         """Wait until the upload may have another chunk in flight, then acquire a small buffer for that chunk."""
         while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
             await self._progress.park()
-        self._pending.cancel_leftover_transfers(self._limits.upload_stragglers_max)
+        if self._refs:
+            self._pending.cancel_leftover_transfers(self._limits.upload_stragglers_max)
         self._buffer = await self._shared.buffers.acquire_for_upload(SMALL_BYTES)
         self._held_since = trio.current_time()
         return self._buffer
@@ -414,10 +419,11 @@ class BodyReceiver:
         self._digest_until += stop - start
         if start == stop:
             return
-        is_next = not self._to_digest and not self._is_digesting
-        self._to_digest.append((buffer.retain(), start, stop))
-        if is_next and stop - start <= INLINE_BYTES:
-            self._digest_on_event_loop()
+        if self._to_digest or self._is_digesting or stop - start > INLINE_BYTES:
+            self._to_digest.append((buffer.retain(), start, stop))
+        else:
+            self._digester.update(buffer.view[start:stop])
+            self._digested += stop - start
 
     async def _digest_in_background(self) -> None:
         await self._digest_queued_bytes(inf)
@@ -483,7 +489,8 @@ class BodyReceiver:
                 await self._pending.wait_while_disks_are_full()
             chunk = HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached)
             upload = await self._pending.store(chunk)
-            await self._digest_queued_bytes(digest_until)
+            if self._digested < digest_until:
+                await self._digest_queued_bytes(digest_until)
             try:
                 await upload.wait_stored()
             except Unavailable as error:
@@ -491,7 +498,8 @@ class BodyReceiver:
         finally:
             buffer.release()
             self._storing -= 1
-            self._progress.unpark_all()
+            if self._progress:
+                self._progress.unpark_all()
 
     async def _compress_and_encrypt(
         self, plain: Buffer, length: int, digest_until: int, *, shrinks: bool

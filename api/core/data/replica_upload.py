@@ -3,13 +3,17 @@ disks."""
 
 import math
 from collections.abc import Collection, Iterable
+from operator import attrgetter
 from typing import override
 
 from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk
 from api.core.data.write_targets import next_replica_disk
 from chunkd.protocol.client import ChunkClient, ChunkToPut
+from cluster.placement import ONE_CACHE_BYTES_MIN
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.zones import Zones
+
+_disk_id = attrgetter("disk_id")
 
 
 class ReplicaUpload(ChunkUpload):
@@ -20,7 +24,7 @@ class ReplicaUpload(ChunkUpload):
 
     @override
     def is_durable(self, zones: Zones, puts: Collection[DiskPut]) -> bool:
-        return zones.is_durable(self._scheme, _disk_ids(puts))
+        return zones.is_durable(self._scheme, map(_disk_id, puts))
 
     @override
     def describe_durability_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
@@ -29,22 +33,22 @@ class ReplicaUpload(ChunkUpload):
 
     @override
     def _is_fully_stored(self, puts: Collection[DiskPut]) -> bool:
-        return len(puts) >= self._scheme.disks and not self._zones.has_avoidable_zone_sharing(
-            self._scheme, _disk_ids(puts)
+        return len(puts) >= self._disks and not (
+            self._disks > 1 and self._zones.has_avoidable_zone_sharing(self._scheme, map(_disk_id, puts))
         )
 
     @override
     def _additional_puts_to_start(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
-        disks = _disk_ids(chosen)
-        while len(disks) < self._scheme.disks and (free := [one for one in self._usable if one not in disks]):
+        disks = [put.disk_id for put in chosen]
+        while len(disks) < self._disks and (free := [one for one in self._usable if one not in disks]):
             disks.append(next_replica_disk(self._zones, self._scheme, disks, free, self._failing))
-        if not chosen:
+        if not chosen and self._size >= ONE_CACHE_BYTES_MIN:
             self._cached_at = self._shared.nodes.disk_caching_chunk(self.chunk_id, self._size, disks)
         return [DiskPut(0, disk_id) for disk_id in disks[len(chosen) :]]
 
     @override
     def _explain_too_few_disks(self, chosen: list[DiskPut]) -> tuple[str, list[bytes]]:
-        disks, quorum = _disk_ids(chosen), self._scheme.write_quorum
+        disks, quorum = [put.disk_id for put in chosen], self._scheme.write_quorum
         if len(disks) < quorum:
             return f"a chunk could be stored on only {len(self.acks)} of the {quorum} disks it needs", disks
         return (
@@ -66,13 +70,9 @@ class ReplicaUpload(ChunkUpload):
         with."""
         if acked:
             self._fastest_s = min(self._fastest_s, took_s)
-        if self._scheme.disks > 1:
+        if self._disks > 1:
             self._shared.nodes.record_put_duration(node, took_s, self._fastest_s, complete=acked)
 
     @override
     def _to_stored_chunk(self) -> StoredChunk:
         return StoredChunk(self.chunk_id, self._size, self._acks_for_file(0))
-
-
-def _disk_ids(puts: Iterable[DiskPut]) -> list[bytes]:
-    return [put.disk_id for put in puts]

@@ -110,6 +110,10 @@ class SpaceView:
         finally:
             self._lock.release()
 
+    def recent_info(self, now: float) -> SpaceInfo | None:
+        """Return the result of `read` if that needs no query at the time `now`, and otherwise None."""
+        return self._info if self._read_at >= now - self._timings.space_age_s else None
+
     @property
     def was_read(self) -> bool:
         return self._info is not None

@@ -128,7 +128,7 @@ class StripeUpload(ChunkUpload):
             since = self._quiet_since
             with trio.move_on_at(since + self._shared.config.timings.slow_replica_s):
                 await self._decided.wait()
-            if self._decided.is_set():
+            if self._is_decided:
                 return
             if self._quiet_since == since:
                 self._quiet_since = trio.current_time()

@@ -15,9 +15,10 @@ Rules:
 
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import islice
 
+import msgspec
 import trio
 
 from api.core.data.buffers import SCARCE_TRIM_S, TRIM_S, BufferPool
@@ -218,8 +219,7 @@ class Writer:
             raise Refused("InvalidStorageClass", f"The storage class {name[:40]!r} is not defined; use {known}")
         return info.classes[name].storage_class.scheme
 
-    @asynccontextmanager
-    async def store(
+    def store(
         self,
         body: AsyncIterable[Packet],
         *,
@@ -231,8 +231,9 @@ class Writer:
         key: ObjectKey | None = None,
         number: int = 1,
         scheme: Scheme | None = None,
-    ) -> AsyncIterator[StoredBody]:
-        """Read and store the entire body, and yield the result, which can be committed while the context is open.
+    ) -> AbstractAsyncContextManager[StoredBody]:
+        """Return a context manager that reads and stores the entire body. Its result can be committed while the context
+        is open.
 
         The expected digests, including those in trailers, are checked after the entire body has been read. If `inline`
         is false, even a small body is stored in chunks, as the parts of multipart uploads must be. If the context exits
@@ -256,8 +257,6 @@ class Writer:
             )
         check_body_size(self._config.limits, size or 0)
         chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
-        if size is not None:
-            chunks.choose_scheme_for_size(size)
         inline_max = self._inline_bytes() if inline else -1
         attempt = None if key is None else PartWriteAttempt(key, number)
         upload = BodyReceiver(
@@ -269,26 +268,15 @@ class Writer:
             compressed=bucket.compression.applies_to(is_encrypted=key is not None),
             cached=inline,  # skips the page cache for parts, which nobody can read until the upload is completed
         )
-        stored: StoredBody | None = None
-        is_refused = False
-        self._uploads[upload] = self.uncommitted[chunks] = None
-        try:
-            received = await upload.receive(body, size)
-            received.digests.check(expected)
-            if expected.late is not None:
-                received.digests.check(expected.late())
-            stored = StoredBody(received, expected, chunks.scheme, chunks, attempt)
-            yield stored
-        except Refused:
-            is_refused = True
-            raise
-        finally:
-            del self._uploads[upload], self.uncommitted[chunks]
-            upload.close()
-            if stored is None or not stored.is_committed:
-                chunks.abandon(is_refused=is_refused)
-                if chunks.count > 1 and self._shared is not None:
-                    self._shared.nursery.start_soon(self._space_waits.report_abandoned_chunks, chunks.chunk_ids())
+        return _Storing(self, upload, chunks, body, size, expected, attempt)
+
+    def _end_upload(self, upload: BodyReceiver, chunks: PendingChunks, *, is_committed: bool, is_refused: bool) -> None:
+        del self._uploads[upload], self.uncommitted[chunks]
+        upload.close()
+        if not is_committed:
+            chunks.abandon(is_refused=is_refused)
+            if chunks.count > 1 and self._shared is not None:
+                self._shared.nursery.start_soon(self._space_waits.report_abandoned_chunks, chunks.chunk_ids())
 
     @asynccontextmanager
     async def open_pending_chunks(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:
@@ -330,3 +318,35 @@ class Writer:
             if not waiting:
                 return
             waiting -= upload.maybe_cut_chunk_early_nowait()
+
+
+class _Storing(msgspec.Struct):
+    """The context manager of `Writer.store`. One from an async generator would cost each upload ten more calls."""
+
+    writer: Writer
+    upload: BodyReceiver
+    chunks: PendingChunks
+    body: AsyncIterable[Packet]
+    size: int | None
+    expected: ExpectedDigests
+    attempt: PartWriteAttempt | None
+    stored: StoredBody | None = None
+
+    async def __aenter__(self) -> StoredBody:
+        self.writer._uploads[self.upload] = self.writer.uncommitted[self.chunks] = None
+        try:
+            received = await self.upload.receive(self.body, self.size)
+            received.digests.check(self.expected)
+            if self.expected.late is not None:
+                received.digests.check(self.expected.late())
+            self.stored = StoredBody(received, self.expected, self.chunks.scheme, self.chunks, self.attempt)
+        except BaseException as error:
+            self.writer._end_upload(self.upload, self.chunks, is_committed=False, is_refused=isinstance(error, Refused))
+            raise
+        return self.stored
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        is_committed = self.stored is not None and self.stored.is_committed
+        self.writer._end_upload(
+            self.upload, self.chunks, is_committed=is_committed, is_refused=isinstance(error, Refused)
+        )

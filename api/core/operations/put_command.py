@@ -29,7 +29,8 @@ async def store_object_body(
 
     Raises Refused (InvalidStorageClass) if the storage class is not defined.
     """
-    key, scheme = None if new_key is None else new_key.key, await writer.storage_class_scheme(new.storage_class)
+    key = None if new_key is None else new_key.key
+    scheme = await writer.storage_class_scheme(new.storage_class) if new.storage_class else None
     return writer.store(body, bucket=row, size=size, expected=expected, trace_id=call.trace_id, key=key, scheme=scheme)
 
 

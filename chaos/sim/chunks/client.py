@@ -60,7 +60,7 @@ class SimulatedClient(ChunkClient):
         return self._daemon.starts + self._process.disconnect_count(self.name)
 
     @property
-    def connected(self) -> bool:
+    def connected(self) -> bool:  # type: ignore[override]  # a plain attribute in the real client
         return self._daemon.running and self._process.can_reach_daemon(self.name)
 
     async def wait_connected(self) -> None:
