@@ -48,6 +48,7 @@ class CommandResultStore:
     def __init__(self, rows: Rows, turn: int) -> None:
         self._rows = rows
         self._row_keys: dict[bytes, bytes] = {}  # maps an idempotency key to the key of the row with its result
+        self._last_read: tuple[bytes, dict[bytes, bytes]] = b"", {}
         self._begin_results_row(b"", -1)
         self._first_expiry_ms = self._find_first_expiry_ms()
         for row_key, row in rows.scan(_START, _STOP):
@@ -68,7 +69,12 @@ class CommandResultStore:
         row_key = self._row_keys.get(key)
         if row_key is None or (state.level >= SHARED_ROWS_LEVEL and _expiry_ms(row_key) <= state.results_ms):
             return None
-        return self._newest[key] if row_key == self._newest_key else dict(self._read_results_row(row_key))[key]
+        if row_key == self._newest_key:
+            return self._newest[key]
+        # The commands of one entry time out together, so their retries need the same row, which changes no more.
+        if self._last_read[0] != row_key:
+            self._last_read = row_key, dict(self._read_results_row(row_key))
+        return self._last_read[1][key]
 
     def store_results(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
         """Store the encoded results of one log entry by idempotency key, at least until `expiry_ms` on the cluster
