@@ -134,7 +134,7 @@ class ChunkUpload(abc.ABC):
         self._disks = disks = scheme.disks
         self._began = trio.current_time()
         best = shared.nodes.candidate_daemons_for_write(
-            chunk.chunk_id, info, scheme.pool, 2 * disks + SPARE_DISKS, scheme.files_per_drive_max
+            chunk.chunk_id, info, scheme.pool, 2 * disks + SPARE_DISKS, scheme.files_per_drive_max, self._began
         )
         self._usable = {node.disk_id: node for node in best}
         self._failing = shared.nodes.failing_disks(self._usable, self._began)
@@ -241,7 +241,7 @@ class ChunkUpload(abc.ABC):
         """Return the replica or fragment that a put writes."""
 
     @abc.abstractmethod
-    def _record_put_duration(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+    def _record_put_duration(self, node: ChunkClient, began: float, *, acked: bool) -> None:
         """Record the duration of a put that has succeeded or was cancelled."""
 
     @abc.abstractmethod
@@ -439,7 +439,7 @@ class ChunkUpload(abc.ABC):
         if failed:
             self._usable.pop(put.disk_id, None)
         else:
-            self._record_put_duration(node, trio.current_time() - began, acked=acked)
+            self._record_put_duration(node, began, acked=acked)
         if acked:
             self.acks[put] = self._seen
         elif not failed:

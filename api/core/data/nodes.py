@@ -306,14 +306,20 @@ class Nodes:
         return too_few_disks_error(targets.zones, scheme, states)
 
     def candidate_daemons_for_write(
-        self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
+        self,
+        chunk_id: bytes,
+        space: SpaceInfo,
+        pool: int = 0,
+        count: int | None = None,
+        per_drive: int = 1,
+        now: float | None = None,
     ) -> list[ChunkClient]:
         """Return the daemons that can store a chunk in a pool of disks, best first.
 
         Their disks are registered, active and up. Slow and failing disks come last. If the best `count` disks are all
         healthy, only those are returned.
         """
-        placement, now = self.write_targets(space).placement(pool), trio.current_time()
+        placement, now = self.write_targets(space).placement(pool), trio.current_time() if now is None else now
         best = []
         for disk in placement.order(chunk_id, None, per_drive)[:count]:
             node = self._nodes.get(disk_id := disk.disk_id)
@@ -328,7 +334,7 @@ class Nodes:
         else:
             return best
         order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()}, per_drive)]
-        failing = self.failing_disks(order)
+        failing = self.failing_disks(order, now)
         order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
         return [self._nodes[disk_id] for disk_id in order]
 

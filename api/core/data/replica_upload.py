@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterable
 from operator import attrgetter
 from typing import override
 
+import trio
+
 from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk
 from api.core.data.write_targets import next_replica_disk
 from chunkd.protocol.client import ChunkClient, ChunkToPut
@@ -65,12 +67,13 @@ class ReplicaUpload(ChunkUpload):
         )
 
     @override
-    def _record_put_duration(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+    def _record_put_duration(self, node: ChunkClient, began: float, *, acked: bool) -> None:
         """Record the duration of a put for the detection of slow disks, if the chunk has other puts to compare it
         with."""
-        if acked:
-            self._fastest_s = min(self._fastest_s, took_s)
         if self._disks > 1:
+            took_s = trio.current_time() - began
+            if acked:
+                self._fastest_s = min(self._fastest_s, took_s)
             self._shared.nodes.record_put_duration(node, took_s, self._fastest_s, complete=acked)
 
     @override

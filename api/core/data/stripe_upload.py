@@ -108,7 +108,7 @@ class StripeUpload(ChunkUpload):
         return ChunkToPut(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
 
     @override
-    def _record_put_duration(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+    def _record_put_duration(self, node: ChunkClient, began: float, *, acked: bool) -> None:
         self._quiet_since = trio.current_time()
 
     @override

@@ -69,7 +69,7 @@ class ObjectHandlers:
         new = await self.new_objects.authorize(
             headers, description, target, request.call, request.context, parse_encryption_headers(request.request)
         )
-        if new.lock not in (None, Lock(hold=False)) and not _has_checksum_required_for_lock(request):
+        if new.lock is not None and new.lock != Lock(hold=False) and not _has_checksum_required_for_lock(request):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
             written = await (self.large_puts if is_large else self.objects).put(

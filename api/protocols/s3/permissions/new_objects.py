@@ -19,7 +19,7 @@ from api.core.access.principal import Context
 from api.core.encryption.choice import EncryptionChoice
 from api.core.operations.permissions.bucket_access import check_acl_allowed
 from api.core.operations.values import MetadataChanges, NewObject, ObjectDescription
-from api.protocols.s3.formats.acl import parse_acl_headers
+from api.protocols.s3.formats.acl import RequestedAcl, parse_acl_headers
 from api.protocols.s3.formats.locks import parse_lock_headers
 from api.protocols.s3.permissions.acls import AclResolver
 from api.runtime.http.storage_classes import requested_storage_class
@@ -50,13 +50,16 @@ class NewObjectAuthorizer:
         """Authorize the tags in `description` and the ACL and lock in `headers`, and return the `NewObject` for
         `target` (bucket, key).
 
-        Raises Refused (AccessDenied, and the errors of `_authorize_acl` and `_authorize_lock`), and Unavailable if the
-        rules cannot be read.
+        Raises Refused (AccessDenied, InvalidArgument or InvalidRequest for invalid headers, and the errors of
+        `_authorize_acl` and `_authorize_lock`), and Unavailable if the rules cannot be read.
         """
         if description.tags and not self.like_minio:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
-        acl = await self._authorize_acl(headers, target, call, context)
-        lock = await self._authorize_lock(headers, target, call, context)
+        requested = parse_acl_headers(headers)
+        acl = None if requested is None else await self._authorize_acl(requested, target, call, context)
+        # An imported version also keeps an expired retention.
+        if (lock := parse_lock_headers(headers, time.time() if call.original is None else 0)) is not None:
+            lock = await self._authorize_lock(lock, target, call, context)
         name = requested_storage_class(headers)
         if (
             name == _MINIO_STORAGE_CLASS
@@ -66,18 +69,12 @@ class NewObjectAuthorizer:
             name = ""
         return NewObject(description, acl, lock, encryption, name)
 
-    async def _authorize_lock(
-        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
-    ) -> Lock | None:
-        """Parse and authorize the object lock in the headers, and return it or None.
+    async def _authorize_lock(self, lock: Lock, target: tuple[str, str], call: Call, context: Context) -> Lock | None:
+        """Authorize a requested object lock, and return the lock to store or None.
 
-        Raises Refused: InvalidArgument for invalid headers, NoObjectLock if the bucket has no object lock,
-        AccessDenied.
+        Raises Refused: NoObjectLock if the bucket has no object lock, AccessDenied.
         """
-        now = time.time() if call.original is None else 0  # an imported version also keeps an expired retention
-        lock, access = parse_lock_headers(headers, now), self.acls.access
-        if lock is None:
-            return None
+        access = self.acls.access
         if lock == Lock(hold=False):  # some clients send "legal hold off" with every write; it needs no permission
             return lock if await access.buckets.has_object_lock(target[0], call) else None
         if lock.retention is not None:
@@ -88,20 +85,16 @@ class NewObjectAuthorizer:
         return lock
 
     async def _authorize_acl(
-        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
+        self, requested: RequestedAcl, target: tuple[str, str], call: Call, context: Context
     ) -> Acl | None:
-        """Parse and authorize the ACL for the new object `target`. Return None if there is none, or if ACLs are
-        disabled.
+        """Authorize the requested ACL for the new object `target`, and return it. Return None if ACLs are disabled.
 
         Records the object's owner in `call`.
 
         Raises Refused: AccessControlListNotSupported; AccessDenied if the caller may not set an ACL or the bucket
-        blocks public ACLs; and the errors of `AclResolver.resolve` and `parse_acl_headers`. Raises Unavailable if the
-        bucket's ownership changes meanwhile or cannot be read.
+        blocks public ACLs; and the errors of `AclResolver.resolve`. Raises Unavailable if the bucket's ownership
+        changes meanwhile or cannot be read.
         """
-        requested = parse_acl_headers(headers)
-        if requested is None:
-            return None
         bucket, key = target
         authorizer = self.acls.access.authorizer
         before = await authorizer.check_bucket_rules(bucket, call, lambda _: None)

@@ -166,7 +166,10 @@ def parse_checksum_algorithm(text: str) -> ChecksumAlgorithm:
 def primary_checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> tuple[ChecksumAlgorithm, Checksum] | None:
     """Return the checksum that the S3 API reports for an object or part: the first that has an S3 algorithm and is not
     encrypted. Return None if there is none."""
-    return next(((name, one) for name, one in checksums.items() if name in HEADERS and one.value), None)
+    for name, checksum in checksums.items():
+        if name in HEADERS and checksum.value:
+            return name, checksum
+    return None
 
 
 def encode_checksum(checksum: Checksum, parts: int | None = None) -> str:
