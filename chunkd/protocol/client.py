@@ -7,7 +7,6 @@ unknown outcome is raised as Unavailable.
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
-from typing import NamedTuple
 
 import msgspec
 import trio
@@ -70,7 +69,7 @@ type VerifiedChunk = tuple[memoryview, bytes]
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class ChunkToPut(NamedTuple):
+class ChunkToPut(msgspec.Struct, frozen=True):
     """A replica or a fragment to store, with the fields that `ChunkClient.put` describes."""
 
     chunk_id: bytes

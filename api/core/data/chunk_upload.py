@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+import msgspec
 import trio
 
 from api.core.data.buffers import Buffer, BufferPool
@@ -33,7 +34,6 @@ from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import STALL_RETRY_S, TIMEOUT_CODES, Nodes
 from api.core.data.spool import SpoolFolder
 from api.core.data.write_targets import write_refused_error
-from api.runtime.http.records import record
 from chunkd.protocol.client import ChunkClient, ChunkToPut
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import CALL_BYTES_MAX
@@ -87,8 +87,7 @@ class UploadResources:
     spools: SpoolFolder | None = None
 
 
-@record
-class HashedChunk:
+class HashedChunk(msgspec.Struct, frozen=True):
     """A chunk that is ready to store, with its id, its block hashes and its bytes. For erasure coding,
     `PendingChunks.store` adds the `fragments`.
 
@@ -392,7 +391,7 @@ class ChunkUpload(abc.ABC):
                     "the chunk's buffer was released while a call was still using its shared memory"
                 )
                 if error.code == FILE_NOT_TAKEN and not is_stopping:
-                    new = self._file_for_put(self._chunk, put)._replace(file=None)
+                    new = msgspec.structs.replace(self._file_for_put(self._chunk, put), file=None)
                     self._start_put_task(node, new, put, began, inf if self._usable else call.deadline)
                     return
                 # The chunk daemon may still be reading this buffer through shared memory.
@@ -416,7 +415,7 @@ class ChunkUpload(abc.ABC):
         try:
             with scope:
                 await node.put(
-                    **new._asdict(),
+                    **msgspec.structs.asdict(new),
                     seen=self._seen,
                     deadline=self._deadline,
                     trace_id=self._trace_id,

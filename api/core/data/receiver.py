@@ -23,6 +23,7 @@ from functools import partial
 from math import inf
 from operator import attrgetter
 
+import msgspec
 import trio
 
 from api.core.data.buffers import HOLD_S_MAX, SMALL_BYTES, Buffer
@@ -32,7 +33,6 @@ from api.core.data.pending_chunks import PendingChunks
 from api.core.data.spool import Spool
 from api.core.encryption.cipher import PartKey
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
-from api.runtime.http.records import record
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, SLOW_UPLOAD_BYTES_PER_S, SMALL_WRITE_BYTES_MAX, Limits
@@ -84,8 +84,7 @@ type Packet = bytes | bytearray | memoryview
 """A piece of a request body. Its memory may be overwritten once the next piece is requested."""
 
 
-@record
-class ReceivedBody:
+class ReceivedBody(msgspec.Struct, frozen=True):
     """A completely received body, with its size and digests. The bytes are in `inline`, or in `chunks` if `inline` is
     None."""
 

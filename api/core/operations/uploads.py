@@ -101,7 +101,8 @@ class Uploads:
         check_checksum_type(checksum)
         row = await self._buckets.find_for_write(bucket, call, new.encryption)
         description, choice = new.description, resolve_encryption(new.encryption, row)
-        new = replace(new, encryption=choice)
+        if choice is not new.encryption:
+            new = replace(new, encryption=choice)
         command = CreateUpload(
             bucket=bucket,
             key=key,

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
+import msgspec
 from awscrt.checksums import combine_crc32, combine_crc32c, combine_crc64nvme, crc32c, crc64nvme
 from blake3 import blake3
 from xxhash import xxh3_64, xxh3_128, xxh64
@@ -117,8 +118,7 @@ class ExpectedDigests:
         return tuple(dict.fromkeys((*self.algorithms, *self.values)))
 
 
-@record
-class ContentDigests:
+class ContentDigests(msgspec.Struct, frozen=True):
     """The digests of an upload's entire content, as raw bytes keyed by algorithm. They always include MD5 and
     BLAKE3."""
 

@@ -28,7 +28,6 @@ from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.address import object_url
 from api.protocols.s3.protocol.checksums import (
-    ALGORITHMS,
     ELEMENTS,
     checksum_elements,
     decode_checksum,
@@ -210,8 +209,8 @@ def _parse_part(node: xml.Node) -> RequestedPart:
     text = xml.required_child(node, "PartNumber").text.strip()
     if not (text.isascii() and text.isdigit() and len(text) <= _NUMBER_DIGITS_MAX):
         raise xml.malformed_error(f"PartNumber {text[:40]!r} is not a number")
-    values = {algorithm: node.value(ELEMENTS[algorithm]) for algorithm in ALGORITHMS}
-    checksums = {algorithm: decode_checksum(algorithm, value) for algorithm, value in values.items() if value}
+    texts = {child.name: child.text for child in reversed(node.children)}  # the first of each name counts
+    checksums = {one: decode_checksum(one, value) for one, name in ELEMENTS.items() if (value := texts.get(name))}
     return RequestedPart(int(text), xml.required_child(node, "ETag").text, checksums)
 
 

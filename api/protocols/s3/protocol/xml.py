@@ -94,7 +94,10 @@ class Node:
 
     def find(self, name: str) -> Node | None:
         """Return the first child with this name, or None."""
-        return next((child for child in self.children if child.name == name), None)
+        for child in self.children:
+            if child.name == name:
+                return child
+        return None
 
     def all(self, name: str) -> list[Node]:
         """Return all children with this name."""
