@@ -104,7 +104,6 @@ from api.runtime.admission.request_slots import WAIT_S, RequestSlots
 from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import Handler, Request, Response
 from api.runtime.http.networks import is_public_address
-from api.runtime.http.ports import PortName
 from api.runtime.server.audit_log import AuditLog
 from api.runtime.server.connection_limits import Connections, ErrorResponse
 from api.runtime.server.failed_logins import FailedLogins
@@ -122,6 +121,7 @@ from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.targets import Target
+from trilith._protocol.ports import PortName
 lazy from api.operator.standby.primary import StandbyCalls
 lazy from api.steward.replication.examination import check_target_for_rule, probe_target_features
 

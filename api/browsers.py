@@ -17,11 +17,11 @@ from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.protocol.address import PathStyleHost, bucket_of_host, host_name
 from api.router import Router
 from api.runtime.http.messages import Handler, Request, Response, parse_query
-from api.runtime.http.ports import PortName
 from api.runtime.http.sandbox import sandbox_headers
 from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
+from trilith._protocol.ports import PortName
 
 OPERATOR_PATHS = frozenset({b"/status", b"/metrics", b"/users", b"/console", b"/console/"})
 """The paths of the operator port that people also try on the object port."""

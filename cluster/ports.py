@@ -18,6 +18,7 @@ from typing import Any
 from cluster.config import Address, ApiConfig, TcpAddress
 from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
+from trilith._addresses import format_listen_address as format_listen_address  # noqa: PLC0414
 from trilith._addresses import is_loopback as is_loopback  # noqa: PLC0414 - re-exported
 
 _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -48,11 +49,6 @@ def parse_listen_address(text: str) -> tuple[str, int]:
     if not host or not (port.isascii() and port.isdigit() and int(port) <= 65535):
         raise Refused("BadAddress", f"listen address {text!r} is not HOST:PORT (port 0: any free one)")
     return host, int(port)
-
-
-def format_listen_address(host: str, port: int) -> str:
-    """Format a host and port as `HOST:PORT`, with an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def replace_listen_host(listen: str, host: str) -> str:

@@ -1,24 +1,83 @@
-"""Trilith, an S3-compatible distributed object store: the `trilith` command, and `LocalCluster` for Python programs.
+"""Trilith, an S3-compatible distributed object store: its Python client, stores for tests, and the command.
 
-Our five packages have common names (`api`, `chaos`, `chunkd`, `cluster`, `metaraft`). So they are installed in
-`trilith/lib`, which only Trilith's own processes have on their path. Importing this module imports none of them.
+Our other five packages have common names (`api`, `chaos`, `chunkd`, `cluster`, `metaraft`). So they are installed in
+`trilith/lib`, which only Trilith's own processes have on their path. This package imports none of them in a user's
+process. Every process of a server imports this module, so its own imports are lazy.
 """
 
 import os
 import sys
 from importlib import import_module
 from pathlib import Path
-from typing import Self
 lazy import gc
-lazy import json
 lazy import shutil
 lazy import signal
-lazy import subprocess
-lazy import tempfile
 lazy import threading
-lazy import time
 
-__all__ = ["LocalCluster", "__version__", "main"]
+lazy from trilith._client.bucket import Bucket
+lazy from trilith._client.client import Client
+lazy from trilith._client.downloads import ObjectReader
+lazy from trilith._client.results import (
+    BucketInfo,
+    Change,
+    Difference,
+    Finding,
+    Link,
+    ListedObject,
+    Object,
+    ObjectInfo,
+    OperationResult,
+    Snapshot,
+    Status,
+    Version,
+    Written,
+)
+lazy from trilith._client.transaction import Transaction
+lazy from trilith._client.uploads import Content
+lazy from trilith._errors import (
+    AccessDenied,
+    Corrupt,
+    NotFound,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Refused,
+    TrilithError,
+    Unavailable,
+)
+lazy from trilith._local_stores import FixtureServer, LocalCluster
+
+__all__ = [
+    "AccessDenied",
+    "Bucket",
+    "BucketInfo",
+    "Change",
+    "Client",
+    "Content",
+    "Corrupt",
+    "Difference",
+    "Finding",
+    "FixtureServer",
+    "Link",
+    "ListedObject",
+    "LocalCluster",
+    "NotFound",
+    "Object",
+    "ObjectInfo",
+    "ObjectReader",
+    "OperationResult",
+    "OutcomeUnknown",
+    "PreconditionFailed",
+    "Refused",
+    "Snapshot",
+    "Status",
+    "Transaction",
+    "TrilithError",
+    "Unavailable",
+    "Version",
+    "Written",
+    "__version__",
+    "main",
+]
 __version__ = "0.6.0"
 
 _HERE = Path(__file__).absolute().parent
@@ -34,68 +93,6 @@ election_timeout_max_s = 0.32
 free_bytes_min = 67108864
 free_percent_min = 0.0
 """
-
-
-class LocalCluster:
-    """A real Trilith cluster in a temporary directory, on free loopback ports, with an empty bucket named `default`.
-
-    It has one metadata member and one disk. Entering the context starts the cluster, or raises RuntimeError with the
-    reason. Leaving the context stops the cluster and deletes its data. That also happens when the calling process
-    exits, even through `kill -9`.
-    """
-
-    endpoint: str
-    """The URL of the S3 and REST APIs."""
-    operator_endpoint: str
-    """The URL of the operator port, which serves the status, the metrics and the web console."""
-    access_key: str
-    secret_key: str
-    directory: Path
-    """The cluster's directory, for `trilith COMMAND --dir`."""
-
-    _WAIT_S = 150.0  # timeout for startup and shutdown; after 120 s the supervisor prints what it is waiting for
-
-    def __enter__(self) -> Self:
-        if sys.platform != "linux":
-            raise RuntimeError("LocalCluster needs Linux: on this system, run the container image `trilith` instead")
-        self.directory = Path(tempfile.mkdtemp(prefix="trilith-"))
-        with tempfile.TemporaryFile() as output:
-            self._process = subprocess.Popen(  # noqa: S603 - runs Trilith's own code
-                [sys.executable, "-P", "-c", "import sys, trilith; trilith._serve(sys.argv[1])", self.directory],
-                stdin=subprocess.PIPE,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,  # Ctrl-C reaches only the caller, which may need the store while it cleans up
-            )
-            try:
-                if not self._wait_until_ready():
-                    output.seek(0)
-                    raise RuntimeError(f"the cluster did not start: {output.read().decode(errors='replace').strip()}")
-            except BaseException:
-                self.__exit__()
-                raise
-        return self
-
-    def _wait_until_ready(self) -> bool:
-        file, deadline = self.directory / "endpoints.json", time.monotonic() + self._WAIT_S
-        while not file.exists():
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                return False
-            time.sleep(0.02)
-        urls, keys = json.loads(file.read_bytes()), json.loads((self.directory / "credentials.json").read_bytes())
-        self.endpoint, self.operator_endpoint = urls["object"], urls["operator"]
-        self.access_key, self.secret_key = keys["access_key"], keys["secret_key"]
-        if "missing" in urls:
-            raise RuntimeError(f"the cluster did not start: {urls['missing']}")
-        return True
-
-    def __exit__(self, *_: object) -> None:
-        self._process.terminate()
-        try:
-            self._process.communicate(timeout=self._WAIT_S)
-        finally:
-            self._process.kill()
-            shutil.rmtree(self.directory, ignore_errors=True)
 
 
 def _serve(directory: str) -> None:

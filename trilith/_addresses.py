@@ -1,4 +1,4 @@
-"""Classifies network addresses."""
+"""Classifies and formats network addresses."""
 
 import ipaddress
 
@@ -9,3 +9,8 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def format_listen_address(host: str, port: int) -> str:
+    """Format a host and port as `HOST:PORT`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -40,6 +40,9 @@ class TrilithError(Exception):
     """
 
     kind: ClassVar[Kind]
+    code: str
+    """A stable word such as `NoSuchKey`, which programs can match."""
+    message: str
 
     def __init__(
         self,
@@ -62,13 +65,26 @@ class TrilithError(Exception):
         return WireError(self.kind, self.code, self.message, self.retry_after_s, self.limit, self.detail)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        raise TypeError("errors must be sent as WireError values and cannot be pickled")
+        # A user's program may raise the error in a process pool.
+        return type(self), (self.code, self.message), vars(self)
 
 
 class Refused(TrilithError):
     """The request is wrong or not allowed: never retry it unchanged."""
 
     kind = "refused"
+
+
+class NotFound(Refused):
+    """The bucket, object, version, snapshot or link does not exist. `code` says which."""
+
+
+class PreconditionFailed(Refused):
+    """A condition such as `if_match` or `if_absent` did not hold, so nothing was changed."""
+
+
+class AccessDenied(Refused):
+    """The key is invalid, or lacks the permission."""
 
 
 class Unavailable(TrilithError):
@@ -84,7 +100,7 @@ class OutcomeUnknown(TrilithError):
 
 
 class Corrupt(TrilithError):
-    """Stored bytes failed verification. They must be quarantined and repaired, and never served."""
+    """Stored bytes failed verification. The cluster quarantines and repairs them, and never serves them."""
 
     kind = "corrupt"
 

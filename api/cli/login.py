@@ -16,13 +16,13 @@ from api.cli.output import confirm, format_table, print_json, print_message
 from api.client import logins
 from api.client.ca_certificate import fetch_ca_certificate
 from api.client.endpoint import profile_in_use
-from api.client.ports import fetch_ports_document, find_settings_for_port
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.input_files import read_secret, read_text
 from cluster.ports import is_loopback
 from trilith._client import profiles
 from trilith._client.http import HttpClient
+from trilith._client.ports import fetch_ports_document, find_settings_for_port
 from trilith._client.settings import (
     ConnectionSettings,
     require_endpoints,

@@ -4,9 +4,9 @@ The signature covers all `x-amz-` headers and Content-Type, as Ceph requires. It
 Content-MD5 or SHA-256.
 """
 
-import contextlib
 import hashlib
 import io
+import math
 import re
 import time
 from collections.abc import Mapping
@@ -14,13 +14,14 @@ from email.message import Message
 from typing import Any, override
 from urllib.parse import quote, unquote, urlencode
 
-from api.protocols.s3.auth.signer import DEFAULT_REGION, sign_headers
+from api.protocols.s3.auth.signer import sign_headers
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import OBJECT_LOCKED_MESSAGE
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.outside_proxy import additional_ca_files
-from trilith._client.http import HttpClient, Response
+from trilith._client.http import HttpClient, Response, decode_header_value
 from trilith._client.settings import ConnectionSettings
+from trilith._protocol.presigning import DEFAULT_REGION
 
 _ERROR_BYTES_MAX = 64 * 1024
 _REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
@@ -39,6 +40,8 @@ class S3Client(HttpClient):
 
     server = ""
     """The Server header of the last successful response."""
+
+    retry_window_s = math.inf  # other stores remember no results, so callers repeat only what is safe to repeat
 
     def __init__(self, access: ConnectionSettings, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
         super().__init__(access)
@@ -172,13 +175,6 @@ def s3_path(bucket: str, key: str = "") -> str:
 def encode_header_for_forwarding(name: str, value: str) -> tuple[str, str]:
     """Convert a response header so that `S3Client` can send it in a request."""
     return _QUOTED + name, quote(decode_header_value(value))
-
-
-def decode_header_value(value: str) -> str:
-    """Return the text of a response header, whose bytes are read as UTF-8 if possible, and otherwise as Latin-1."""
-    with contextlib.suppress(UnicodeDecodeError):
-        return value.encode("latin-1").decode()
-    return value
 
 
 def guess_root_element(document: bytes) -> str:

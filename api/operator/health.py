@@ -17,7 +17,7 @@ requests does not apply to them, so a busy process still passes them.
 A site that is not the primary fails `ready`, `cluster` and `cluster/read`, so that a load balancer sends it no clients.
 But it passes `cluster/read` while it waits for the calls of a standby, which may come through the same load balancer.
 
-The CA certificate for clients (`cluster.local.public`) and the port numbers (`api.runtime.http.ports`) are served in
+The CA certificate for clients (`cluster.local.public`) and the port numbers (`trilith._protocol.ports`) are served in
 the same way.
 """
 
@@ -38,7 +38,6 @@ from api.core.data.nodes import Nodes
 from api.operator.process import ApiProcessState
 from api.protocols.rest.errors import error_response
 from api.runtime.http import messages
-from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from api.runtime.http.quart_adapter import LazyMap
 from api.runtime.server.exchanges import Exchange, asgi_send
 from api.runtime.server.port import ObjectPort
@@ -50,6 +49,7 @@ from cluster.local.endpoints import FAILED_FILE, STARTING_FILE, STEPS_DEFERRED_F
 from cluster.local.public import CA_CERTIFICATE, CA_URL_PATH, has_own_client_facing_ca
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
+from trilith._protocol.ports import PORTS_PATH, PortName, PortsDocument
 
 CACHE_S = 1.0
 """How long a health check caches the result of its metadata query. Health checks are unauthenticated, so they must not

@@ -8,9 +8,9 @@ from typing import NamedTuple, Protocol
 import trio
 
 from api.operator.schema import ApiFacts, Promotion, StandbyFacts
-from api.runtime.http.ports import PortName
 from cluster.config import ApiConfig
 from cluster.ports import parse_listen_address
+from trilith._protocol.ports import PortName
 
 
 class Standby(Protocol):

@@ -19,7 +19,7 @@ from operator_api.api.status import get_status
 from operator_api.api.users import add_user, list_users
 from operator_api.models import UserBody
 from rest_api.api.buckets import create_bucket, get_bucket
-from rest_api.api.objects import get_object, list_objects, put_object
+from rest_api.api.objects import get_object, get_object_metadata, list_objects, put_object
 from rest_api.models import NewScheme
 from rest_api.types import File
 
@@ -39,6 +39,10 @@ assert create_bucket.sync("box", client=client, body=NewScheme(copies=1)).name =
 assert put_object.sync("box", "a/ü ?", client=client, body=File(io.BytesIO(b"\\xff text"))).size == 6
 assert [each.key for each in list_objects.sync("box", client=client, prefix="a/").objects] == ["a/ü ?"]
 assert get_object.sync("box", "a/ü ?", client=client).payload.read() == b"\\xff text"
+described = {"x_content_type": "image/png", "x_metadata": "city=K%C3%B6ln&year=2026"}
+put_object.sync("box", "b/c", client=client, body=File(io.BytesIO(b"png")), **described)
+found = get_object_metadata.sync("box", "b/c", client=client)
+assert (found.content_type, found.metadata.to_dict()) == ("image/png", {"city": "Köln", "year": "2026"})
 """
 
 

@@ -1,6 +1,5 @@
 """Errors: four kinds, which encoding does not change."""
 
-import copy
 import pickle
 
 import msgspec
@@ -32,7 +31,6 @@ def test_an_unknown_kind_is_not_decoded() -> None:
         msgspec.msgpack.decode(msgspec.msgpack.encode(["panic", "Code", "what"]), type=WireError)
 
 
-def test_errors_are_never_pickled() -> None:
-    for action in (pickle.dumps, copy.copy):
-        with pytest.raises(TypeError, match="cannot be pickled"):
-            action(Refused("Code", "what"))
+def test_an_error_survives_the_return_from_a_process_pool() -> None:
+    sent = Refused("Code", "what", detail={"status": "400"})
+    assert pickle.loads(pickle.dumps(sent)).to_wire() == sent.to_wire()

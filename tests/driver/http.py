@@ -41,7 +41,7 @@ class Http:
         if self.access.endpoint.startswith("https:"):
             connection = http.client.HTTPSConnection(self._address, timeout=timeout_s, context=self._context())
         else:
-            connection = http.client.HTTPConnection(self._address, timeout=timeout_s)
+            connection = http.client.HTTPConnection(self._address, timeout=timeout_s, max_response_headers=2000)
         connection._create_connection = self._source.connect if self._source else socket.create_connection
         try:
             connection.request(method, path, body=body, headers=headers)

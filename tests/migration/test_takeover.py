@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import pytest
 
-from api.client.presigned import presigned_link
 from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from tests.clients.environments import program
 from tests.driver import TRILITH, trilith
@@ -22,6 +21,7 @@ from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import ENCODING, RELEASES, VARIABLES, Service, damage, files_of, status
 from tests.polling import block_until
 from trilith._client.names import Name
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings
 
 pytestmark = pytest.mark.clients

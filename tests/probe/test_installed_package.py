@@ -23,7 +23,8 @@ pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
 ROOT = Path(__file__).parents[2]
 NAMES = ("api", "chaos", "chunkd", "cluster", "metaraft")
-FIXTURE, PROGRAM = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text("utf-8"), re.DOTALL)
+EXAMPLES = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text("utf-8"), re.DOTALL)
+(IN_README,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
 FINDS = f"import importlib.util; print([name for name in {NAMES} if importlib.util.find_spec(name)])"
 
 
@@ -159,11 +160,34 @@ def test_the_module_is_the_command_and_has_its_version(installed):
     assert run(installed, "python", "-m", "trilith", "--version").endswith(f" version {version}")
 
 
-def test_the_examples_of_the_manual_run_and_import_none_of_our_packages(installed):
-    (installed / "project" / "test_example.py").write_text(FIXTURE)
+def test_the_examples_of_the_manual_print_what_their_comments_say_and_import_none_of_our_packages(installed):
+    *examples, fixture, local = EXAMPLES
+    (installed / "project" / "cat.png").write_bytes(b"png")
+    (installed / "project" / "test_example.py").write_text(fixture)
     assert "1 passed" in run(installed, "python", "-m", "pytest", "-q", "test_example.py")
-    after = f"import sys; print(cluster.directory.exists(), sys.modules.keys() & {set(NAMES)}); {FINDS}"
-    assert run(installed, "python", "-c", PROGRAM + after) == "b'hello'\nFalse set()\n[]\n"
+    # The store of the last example serves the others.
+    program = f"""import logging, os, sys
+path = [*sys.path]
+{local}
+    os.environ["AWS_ENDPOINT_URL"] = cluster.endpoint
+    os.environ.update(AWS_ACCESS_KEY_ID=cluster.access_key, AWS_SECRET_ACCESS_KEY=cluster.secret_key)
+    for example in {examples!r}:
+        exec(example, {{}})
+    exec({IN_README!r}.replace("http://127.0.0.1:9000", cluster.endpoint), {{}})
+    assert bucket.get(bucket.get("index.txt").text).text == "hello"
+print(cluster.directory.exists(), sys.modules.keys() & {set(NAMES)}, sys.path == path, logging.root.handlers)
+{FINDS}"""
+    printed = re.findall(r"print\(.*  # (.*)", "".join((local, *examples)))
+    assert run(installed, "python", "-c", program).splitlines() == [*printed, "False set() True []", "[]"]
+
+
+def test_the_examples_of_the_manual_pass_strict_mypy_and_a_wrong_call_does_not(installed):
+    wrong = "import trilith\ntrilith.Client().bucket('b').put('k', 1)\n"
+    for number, example in enumerate((wrong, IN_README, *EXAMPLES)):
+        (installed / "project" / f"example_{number}.py").write_text(example)
+    (installed / "project" / "mypy.ini").write_text("[mypy]\n[mypy-boto3]\nignore_missing_imports = true\n")
+    output, _ = start(installed, "python", "-m", "mypy", "--strict", ".").communicate()
+    assert re.findall(r"^(\S+): error: .*\[(.*)]$", output, re.MULTILINE) == [("example_0.py:2", "arg-type")], output
 
 
 def test_a_local_cluster_ends_with_a_killed_caller_and_leaves_nothing(installed):

@@ -19,9 +19,10 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from functools import partial
-from typing import Protocol, Self
+from types import NoneType
+from typing import Any, Protocol, Self, cast
 from urllib.parse import quote, urlencode, urlsplit
 lazy from html import unescape
 
@@ -33,7 +34,17 @@ from trilith._backoff import Backoff
 from trilith._client.failover import Server, connect_to_first_available_server, record_failure, set_send_timeout
 from trilith._client.settings import ConnectionSettings
 from trilith._client.signing import Signer
-from trilith._errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
+from trilith._errors import (
+    AccessDenied,
+    Corrupt,
+    NotFound,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Refused,
+    TrilithError,
+    Unavailable,
+    suppress_refused,
+)
 from trilith._protocol.retry_after import retry_after_s
 from trilith._protocol.schema import ErrorBody
 from trilith._protocol.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
@@ -47,22 +58,41 @@ _BACKOFF = Backoff(0.25, 10.0)
 _ADAPTATIONS_MAX = 3  # how often a refused request is re-signed; hosts behind one URL may have different clocks
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
+_HEADERS_MAX = 2000  # the default of 100 is too low for object metadata
+_TEXT_HEADERS = ("x-amz-meta-", "content-disposition")  # their values may be any text, and are sent as UTF-8
+_REFUSALS = {401: AccessDenied, 403: AccessDenied, 404: NotFound, 412: PreconditionFailed}
 
-http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # the default of 100 is too low for object metadata
+_RETRY_WINDOW_S = 50.0
+"""How long a write with an unknown outcome is retried. The cluster remembers its result for a minute, and would apply a
+later retry again. Uploads above `_SMALL_WRITE_BYTES` are exempt, because sending them can take longer than that."""
+
+_SMALL_WRITE_BYTES = 4 * 1024 * 1024
 
 
 class UploadSource(Protocol):
     """The source of an upload: a binary file."""
 
-    def read(self, size: int, /) -> bytes:
+    def read(self, size: int, /) -> bytes | memoryview:
         """Return up to `size` bytes, or no bytes at the end of the file."""
         ...
+
+
+class _BufferSource:
+    """An upload source that hands out the content of a buffer without copying it."""
+
+    def __init__(self, content: Buffer) -> None:
+        self._left = memoryview(content)
+
+    def read(self, size: int, /) -> memoryview:
+        piece, self._left = self._left[:size], self._left[size:]
+        return piece
 
 
 class Response:
     """Status, headers and the open body of a response."""
 
     body_bytes_max = math.inf
+    _body: bytes | None = None
 
     def __init__(self, response: http.client.HTTPResponse, key: RequestKey | None = None) -> None:
         self._key = key if ENCRYPTED in response.headers else None
@@ -75,11 +105,11 @@ class Response:
         """The delay in seconds that the Retry-After header requests, or None."""
         return retry_after_s(self.headers.get("Retry-After", ""))
 
-    def iter_pieces(self) -> Iterator[bytes]:
+    def iter_pieces(self, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
         """Yield the body in pieces. Raises Unavailable (BrokenBody) if it is truncated."""
         while True:
             try:
-                piece = self._response.read(PIECE_BYTES)
+                piece = self._response.read(piece_bytes)
             except (http.client.HTTPException, OSError) as error:
                 raise Unavailable("BrokenBody", f"the download was interrupted: {error}") from error
             if not piece:
@@ -94,6 +124,11 @@ class Response:
 
         Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`, and Corrupt (BadAnswer) if decryption fails.
         """
+        if self._body is None:
+            self._body = self._read_body()
+        return self._body
+
+    def _read_body(self) -> bytes:
         pieces, size = [], 0
         for piece in self.iter_pieces():
             pieces.append(piece)
@@ -123,6 +158,7 @@ class HttpClient:
     """An HTTP client for one cluster. `endpoint` is the URL of the last connection. Only `interrupt` is thread-safe."""
 
     retry_after_s_max = _BACKOFF.longest_s
+    retry_window_s = _RETRY_WINDOW_S
 
     def __init__(
         self,
@@ -142,6 +178,7 @@ class HttpClient:
         self._pause = pause
         self._connection: http.client.HTTPConnection | None = None
         self._server: Server | None = None
+        self._received: http.client.HTTPResponse | None = None
         self._confirmed: set[str] = set()
         self._proxy: Proxy | None = None
 
@@ -157,6 +194,16 @@ class HttpClient:
             self._connection.close()
             self._connection = None
 
+    def is_reusable(self) -> bool:
+        """Return whether the connection is open, and the last response was read to its end."""
+        return self._connection is not None and self._received is not None and self._received.isclosed()
+
+    def is_closed_by_server(self) -> bool:
+        """Return whether the server has closed the idle connection. A write on it would have an unknown outcome."""
+        return (
+            self._connection is not None and self._connection.sock is not None and _is_readable(self._connection.sock)
+        )
+
     def interrupt(self) -> None:
         """Shut the connection down from another thread, so that a pending call fails immediately."""
         connection = self._connection
@@ -165,6 +212,25 @@ class HttpClient:
             with contextlib.suppress(OSError):  # the socket may have been closed meanwhile
                 # Shut down the plain socket even under TLS, because the TLS shutdown is not thread-safe.
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+    def fetch[T](
+        self,
+        method: str,
+        path: str,
+        shape: type[T],
+        content: Buffer | None = None,
+        *,
+        headers: dict[str, str] | None = None,
+        is_json: bool = True,
+        **options: Any,
+    ) -> T:
+        """Send `content` with a `buffered` call, and decode the response into `shape`. NoneType ignores the
+        response."""
+        if content is not None:
+            options |= {"body": partial(_BufferSource, content), "size": memoryview(content).nbytes}
+            headers = ({"Content-Type": "application/json"} if is_json else {}) | (headers or {})
+        response = self.call(method, path, headers=headers, buffered=True, **options)
+        return cast(T, None) if shape is NoneType else decode(response, shape)
 
     def send_json(
         self,
@@ -201,18 +267,21 @@ class HttpClient:
         repeatable: bool = True,
         idempotent: bool = True,
         presigned: bool = False,
+        buffered: bool = False,
     ) -> Response:
         """Send a request, with retries if `repeatable`. Raises Refused, Unavailable, OutcomeUnknown or Corrupt.
 
         `body` reopens the source for each attempt. If `size` is None, the body is sent with chunked encoding.
         `presigned` means that `path` already contains a signature, which is valid for the first endpoint. Pass
         `idempotent=False` for a route that ignores the Idempotency-Key: its request is then retried only if it
-        certainly had no effect.
+        certainly had no effect. With `buffered`, each attempt also reads the body of the response.
         """
         sent = self._common_request_headers(method, headers or {}, presigned=presigned)
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
+        retries_until = math.inf
         for attempt in itertools.count(1):
+            started = time.monotonic()
             waits_indefinitely = body is not None and not (repeatable and attempt == 1 < self._attempts)
             try:
                 return self._send_and_retry_authentication(
@@ -225,6 +294,7 @@ class HttpClient:
                         size,
                         waits_indefinitely=waits_indefinitely,
                         presigned=presigned,
+                        buffered=buffered,
                     ),
                     may_resend=repeatable or body is None,
                 )
@@ -234,9 +304,13 @@ class HttpClient:
                     record_failure(self._server)
                 if isinstance(error, OutcomeUnknown):
                     unknown, repeatable = error, repeatable and idempotent
+                    if (size or 0) <= _SMALL_WRITE_BYTES:
+                        retries_until = min(retries_until, started + self.retry_window_s)
                 if attempt >= self.max_attempts_for(error) or not repeatable or http_status_of(error) == "507":
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
+                if time.monotonic() > retries_until:
+                    raise unknown or error from None
             except Refused as error:
                 # Close only if there was no response; after a response, `_send_once` has already decided whether to
                 # close the connection.
@@ -296,6 +370,15 @@ class HttpClient:
         backoff_s = _BACKOFF.delay_after_failures(attempt + 1)
         self._pause(backoff_s if retry_after_s is None else min(self.retry_after_s_max, retry_after_s))
 
+    def pause_after_broken_body(self, error: Unavailable, attempt: int) -> None:
+        """Prepare the next attempt of a download that has broken off, or raise `error` if that was the last one."""
+        self.close()
+        if self._server is not None:
+            record_failure(self._server)
+        if attempt >= self._attempts:
+            raise error
+        self.pause(attempt)
+
     @property
     def host(self) -> str:
         """The value of the Host header."""
@@ -318,6 +401,7 @@ class HttpClient:
         *,
         waits_indefinitely: bool,
         presigned: bool,
+        buffered: bool,
     ) -> Response:
         try:
             connection = self._ensure_connected()
@@ -351,7 +435,7 @@ class HttpClient:
                 raise
         # A server may refuse and close before it has read the body. Its response can still be read in that case.
         try:
-            received = connection.getresponse()
+            self._received = received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
             message = f"the connection was lost before the response: {lost or error!r}{self._https_hint()}"
             # The request had no effect: reads change nothing, and an incomplete body is never stored.
@@ -369,13 +453,18 @@ class HttpClient:
             ):
                 raise _SignerAdapted(refusal)
             raise refusal
+        if buffered:
+            _buffer_body(method, response)
         return response
 
     def _authenticate(
         self, method: str, target: str, headers: dict[str, str], *, has_body: bool
     ) -> tuple[dict[str, str], RequestKey | None]:
         """Return the signed headers for one attempt, and the encryption key if the body must be encrypted."""
-        return self._signer.sign(method, target, headers, has_body=has_body)
+        signed, key = self._signer.sign(method, target, headers, has_body=has_body)
+        return {
+            name: value.encode().decode("latin-1") for name, value in signed.items()
+        }, key  # http.client writes Latin-1
 
     def tls_context(self) -> ssl.SSLContext:
         """Return the TLS context for a new HTTPS connection."""
@@ -417,7 +506,9 @@ class HttpClient:
             )
         if body.request_id:
             detail["request_id"] = body.request_id
-        kind: type[TrilithError] = Refused
+        if body.operation is not msgspec.UNSET:
+            detail["operation"] = str(body.operation)
+        kind: type[TrilithError] = Refused if body.code in _NO_DENIALS else _REFUSALS.get(status, Refused)
         if status == 503 and body.code == "OutcomeUnknown":
             kind = OutcomeUnknown
         elif status in (503, 507):
@@ -432,7 +523,7 @@ class HttpClient:
             return self._connection
         proxy = None if self._proxy is None else (self._proxy.host, self._proxy.port)
         named = [Server(url, *(proxy or _host_and_port(url))) for url in self._access.endpoints]
-        self._connection = connection = http.client.HTTPConnection("")
+        self._connection = connection = http.client.HTTPConnection("", max_response_headers=_HEADERS_MAX)
         connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
         self._server, connection.sock = connect_to_first_available_server(named, self._connect, self._timeout_s)
         self.endpoint = self._server.endpoint
@@ -539,9 +630,9 @@ def _send_body(
     """
     left, encryptor = size, None if key is None else key.cipher().encryptor()
 
-    def send(piece: bytes) -> None:
+    def send(piece: bytes | memoryview) -> None:
         try:
-            connection.send(b"%x\r\n%b\r\n" % (len(piece), piece) if size is None else piece)
+            connection.send(b"%x\r\n%b\r\n" % (len(piece), bytes(piece)) if size is None else piece)
         except OSError as error:
             raise _ConnectionLost from error
 
@@ -570,11 +661,32 @@ def _has_early_response(connection: http.client.HTTPConnection) -> bool:
     data may be a TLS session ticket and not a response."""
     if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
         return False
+    return _is_readable(connection.sock)
+
+
+def _is_readable(connected: socket.socket) -> bool:
     if not hasattr(select, "poll"):  # Windows and some macOS builds lack poll
-        return bool(select.select([connection.sock], [], [], 0)[0])
+        return bool(select.select([connected], [], [], 0)[0])
     poll = select.poll()
-    poll.register(connection.sock, select.POLLIN)
+    poll.register(connected, select.POLLIN)
     return bool(poll.poll(0))
+
+
+def _buffer_body(method: str, response: Response) -> None:
+    """Read the body of a successful response. If that of a write breaks off, the write is not reported as undone."""
+    try:
+        response.body()
+    except Unavailable as error:
+        if method in ("GET", "HEAD"):
+            raise
+        raise OutcomeUnknown("ConnectionLost", "the connection was lost during the response") from error
+
+
+def decode_header_value(value: str) -> str:
+    """Return the text of a response header, whose bytes are read as UTF-8 if possible, and otherwise as Latin-1."""
+    with contextlib.suppress(UnicodeDecodeError):
+        return value.encode("latin-1").decode()
+    return value
 
 
 def decode[T](response: Response, shape: type[T]) -> T:
@@ -587,7 +699,7 @@ def decode[T](response: Response, shape: type[T]) -> T:
 
 def _refuse_bad_headers(headers: dict[str, str]) -> None:
     for name, value in headers.items():
-        if not value.isprintable() or not value.isascii():
+        if not value.isprintable() or not (value.isascii() or name.lower().startswith(_TEXT_HEADERS)):
             raise Refused("InvalidHeader", f"{name} {value!r} has characters that are not allowed in a header")
 
 
@@ -598,6 +710,7 @@ def http_status_of(error: TrilithError) -> str:
 
 _XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")
 _HTML_TITLE = re.compile(rb"<title>([^<]*)</title>", re.IGNORECASE)
+_NO_DENIALS = ("InvalidObjectState", "QuotaExceeded")  # status 403, although no permission is missing
 _STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
 
 

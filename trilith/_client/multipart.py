@@ -73,6 +73,8 @@ def put_file(
         stored = upload_file_in_parts(access, file, target, meter, headers, options, notify)
         if stored["resumed_parts"] and _is_stored_object_unreadable(access, target):
             notify(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
+            conditions, described = split_conditions(headers)
+            headers = described | ({"If-Match": stored["etag"]} if conditions else {})
             return upload_file_in_parts(access, file, target, meter, headers, options, notify)
         return stored
     return objects.put_file(client, file, target, meter, headers)
@@ -96,8 +98,8 @@ def upload_file_in_parts(
     """Upload a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
     Raises Refused (FileChanged, QuotaExceeded) and the errors of `HttpClient.call`, after calling `notify` with advice
-    for the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming
-    is off, or if a quota is full, because its parts would keep the quota full.
+    for the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if a
+    condition fails, if resuming is off, or if a quota is full, because its parts would keep the quota full.
     """
     with (
         file.open("rb") as opened,
@@ -106,7 +108,7 @@ def upload_file_in_parts(
     ):
         resumes = options.resume and resume_file is not None
         info = os.fstat(opened.fileno())
-        described = {"Content-Type": guess_content_type(file.name), **headers}
+        conditions, described = split_conditions({"Content-Type": guess_content_type(file.name), **headers})
         state = UploadState(
             endpoint=access.endpoint,
             bucket=target.bucket,
@@ -121,7 +123,7 @@ def upload_file_in_parts(
         upload = None if resume_file is None else _find_resumable_upload(client, resume_file, target, state, options)
         if upload is None:
             _require_file_fits_quotas(client, target, info.st_size)
-            upload = _begin_upload(client, target, described, state.part_bytes)
+            upload = begin_upload(client, target, described, state.part_bytes)
             if resume_file is not None and resumes:
                 resume_file.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
         wanted = split_into_parts(info.st_size, upload.part_bytes)
@@ -131,7 +133,7 @@ def upload_file_in_parts(
         try:
             sender.run(wanted, options.jobs or JOBS)
             _refuse_changed_file(file, opened, info)
-            stored = _complete_upload(client, upload, sender.etags)
+            stored = complete_upload(client, upload, sender.etags, conditions)
         except BaseException as error:
             if resumes and not _error_prevents_resume(error):
                 notify(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
@@ -200,16 +202,26 @@ def _require_file_fits_quotas(client: HttpClient, target: Name, size: int) -> No
             raise Refused("QuotaExceeded", message)
 
 
-def _begin_upload(client: HttpClient, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
-    response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
-    return Upload(target, decode(response, UploadEntry).upload_id, part_bytes, {})
+def split_conditions(headers: dict[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Split headers into the conditions, which apply when an upload is completed, and those that begin the upload."""
+    conditions = {name: value for name, value in headers.items() if name.lower().startswith("if-")}
+    return conditions, {name: value for name, value in headers.items() if name not in conditions}
 
 
-def _complete_upload(client: HttpClient, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
+def begin_upload(client: HttpClient, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
+    """Begin a multipart upload of an object that `headers` describe."""
+    begun = client.fetch("POST", uploads_path(target.bucket), UploadEntry, query={"key": target.key}, headers=headers)
+    return Upload(target, begun.upload_id, part_bytes, {})
+
+
+def complete_upload(
+    client: HttpClient, upload: Upload, etags: Mapping[int, str], conditions: dict[str, str]
+) -> dict[str, Any]:
+    """Create the object from the parts with these ETags, and return the server's description of it."""
     parts = [{"number": number, "etag": etags[number]} for number in sorted(etags)]
     body = msgspec.json.encode({"parts": parts})
     path = upload_path(upload.target.bucket, upload.upload_id)
-    return decode(client.send_json("POST", path, body, {"key": upload.target.key}), dict[str, Any])
+    return client.fetch("POST", path, dict[str, Any], body, query={"key": upload.target.key}, headers=conditions)
 
 
 def _verify_stored_object(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
@@ -231,7 +243,7 @@ def _without_customer_key(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _error_prevents_resume(error: BaseException) -> bool:
-    return isinstance(error, Refused) and error.code in ("FileChanged", "QuotaExceeded")
+    return isinstance(error, Refused) and error.code in ("FileChanged", "PreconditionFailed", "QuotaExceeded")
 
 
 def _abandon_upload(

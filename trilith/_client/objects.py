@@ -1,7 +1,8 @@
 """Object operations on top of `http.Client`: put, get, copy, remove and stat.
 
-A download is checked against the object's SHA-256 before the file gets its final name. An object that was stored in
-parts is checked against its CRC-64/NVME instead. An upload is checked against the SHA-256 of the bytes sent.
+A download is checked against the object's checksum before the file gets its final name, and an upload against the
+checksum of the bytes sent. That is the CRC-64/NVME, which is up to 50 times faster than SHA-256. Small objects use
+SHA-256, which saves a command the import of the CRC's library.
 """
 
 import contextlib
@@ -10,7 +11,7 @@ import os
 import sys
 import threading
 from base64 import b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Buffer, Callable, Iterable
 from email.message import Message
 from functools import partial
 from io import BufferedReader
@@ -19,7 +20,7 @@ from typing import Any, BinaryIO, cast
 
 lazy from awscrt.checksums import crc64nvme
 
-from trilith._client.http import ATTEMPTS, HttpClient, decode
+from trilith._client.http import ATTEMPTS, PIECE_BYTES, HttpClient, decode
 from trilith._client.name_collisions import name_collision_error
 from trilith._client.names import Name
 from trilith._client.paths import bucket_path, copy_headers, object_path, version_query
@@ -27,8 +28,11 @@ from trilith._client.progress import Meter
 from trilith._errors import Corrupt, Refused, Unavailable
 from trilith._protocol.content_check import CHECK_CONTENT
 from trilith._protocol.content_types import guess_content_type
+from trilith._protocol.limits import MIB
 
 type _Headers = Message | dict[str, str]
+
+_SMALL_BYTES = MIB
 
 _renaming = threading.Lock()
 
@@ -43,12 +47,22 @@ def put_file(client: HttpClient, file: Path, target: Name, meter: Meter, headers
         def source() -> _HashingProgressReader:
             opened.seek(0)
             meter.start(target.key, size)
-            sources[:] = [_HashingProgressReader(opened.read, meter)]
+            sources[:] = [_HashingProgressReader(opened.read, meter, hashes=size <= _SMALL_BYTES)]
             return sources[0]
 
         sent = {"Content-Type": guess_content_type(file.name), **headers}
-        response = client.call("PUT", object_path(target), headers=sent, body=source, size=size)
+        if size > _SMALL_BYTES:
+            sent |= checksum_header(opened.read(min(PIECE_BYTES, size - at)) for at in range(0, size, PIECE_BYTES))
+        response = client.call("PUT", object_path(target), headers=sent, body=source, size=size, buffered=True)
         return _verify_upload(decode(response, dict[str, Any]), sources[0], target)
+
+
+def checksum_header(pieces: Iterable[Buffer]) -> dict[str, str]:
+    """Return the header with which the server verifies an upload of these pieces before it stores anything."""
+    value = 0
+    for piece in pieces:
+        value = crc64nvme(cast(bytes, piece), value)
+    return {"X-Crc64nvme": f"{value:016x}"}
 
 
 def require_regular_file(file: Path) -> None:
@@ -72,7 +86,7 @@ def upload_standard_input(client: HttpClient, target: Name, meter: Meter, header
 
 def _verify_upload(stored: dict[str, Any], sent: _HashingProgressReader, target: Name) -> dict[str, Any]:
     """Check the stored object's SHA-256 against the bytes sent, and return `stored`. Raises Corrupt (BadDigest)."""
-    if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
+    if sent.sha256 is not None and stored.get("sha256") not in (None, sent.sha256.hexdigest()):
         raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")
     return stored
 
@@ -80,14 +94,15 @@ def _verify_upload(stored: dict[str, Any], sent: _HashingProgressReader, target:
 class _HashingProgressReader:
     """An upload source that hashes the bytes read and reports them to a progress meter."""
 
-    def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
+    def __init__(self, read: Callable[[int], bytes], meter: Meter, *, hashes: bool = True) -> None:
         self._read = read
         self._meter = meter
-        self.sha256 = hashlib.sha256()
+        self.sha256 = hashlib.sha256() if hashes else None
 
     def read(self, size: int, /) -> bytes:
         piece = self._read(size)
-        self.sha256.update(piece)
+        if self.sha256 is not None:
+            self.sha256.update(piece)
         self._meter.add(len(piece))
         return piece
 
@@ -170,26 +185,27 @@ def write_verified(source: Name, headers: _Headers, pieces: Iterable[bytes], sin
     """Write the body of a download, and return its size. Raises Corrupt if it lacks the checksum in `headers`."""
     length = headers.get("content-length", "")
     meter.start(source.key, int(length) if length.isdigit() else None)
-    check = _DownloadChecksum(headers)
+    check = DownloadChecksum(headers)
     size = 0
     for piece in pieces:
         check.update(piece)
         sink.write(piece)
         size += len(piece)
         meter.add(len(piece))
-    if not check.matches():
-        raise Corrupt("BadDigest", f"{source}: the bytes received do not match the object's checksum")
+    check.verify(source)
     return size
 
 
-class _DownloadChecksum:
+class DownloadChecksum:
     """Verifies a download against the checksum that the response declares: SHA-256 or CRC-64/NVME."""
 
     def __init__(self, headers: _Headers) -> None:
         declared = headers.get("repr-digest", "")
         self._sha256 = declared if declared.startswith("sha-256=") else ""
         self._hasher = hashlib.sha256()
-        self._crc = "" if self._sha256 else headers.get("x-crc64nvme", "")
+        length = headers.get("content-length", "")
+        is_small = length.isdigit() and int(length) <= _SMALL_BYTES
+        self._crc = "" if self._sha256 and is_small else headers.get("x-crc64nvme", "")
         self._value = 0
         if self._crc:
             self._add: Callable[[bytes, int], int] = crc64nvme
@@ -201,8 +217,12 @@ class _DownloadChecksum:
         elif self._sha256:
             self._hasher.update(piece)
 
-    def matches(self) -> bool:
-        """Return whether the bytes match the declared checksum. True if none was declared."""
+    def verify(self, source: Name) -> None:
+        """Raise Corrupt (BadDigest) if a checksum was declared, and the bytes do not match it."""
+        if not self._matches():
+            raise Corrupt("BadDigest", f"{source}: the bytes received do not match the object's checksum")
+
+    def _matches(self) -> bool:
         if self._crc:
             return self._crc == f"{self._value:016x}"
         # The declared SHA-256 has the digest format of RFC 9530.

@@ -13,10 +13,12 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import NamedTuple
 
+lazy from awscrt.checksums import crc64nvme
+
 from trilith._client.http import PIECE_BYTES, HttpClient, Response, decode
 from trilith._client.names import Name
 from trilith._client.paths import part_path
-from trilith._client.progress import Meter
+from trilith._client.progress import Meter, NoMeter
 from trilith._client.settings import ConnectionSettings
 from trilith._errors import Corrupt, Refused
 from trilith._protocol.limits import GIB, MIB, UPLOAD_PARTS_MAX
@@ -154,15 +156,11 @@ class PartUploader:
     def _ensure_part_stored(self, client: HttpClient, piece: PartRange) -> str:
         """Upload a part unless the server already has it, and return its ETag."""
         known = self._upload.existing_parts.get(piece.number)
-        if known is not None and known.size == piece.size:
-            reading = self._open_part_reader(piece)
-            while reading.read(PIECE_BYTES):
-                pass
-            if reading.matches_part(known):
-                with self._lock:
-                    self.resumed += 1
-                return known.etag
-            reading.undo_progress()
+        if known is not None and self._matches_file(known, piece):
+            self._meter.add(piece.size)
+            with self._lock:
+                self.resumed += 1
+            return known.etag
         return self._upload_part(client, piece)
 
     def _upload_part(self, client: HttpClient, piece: PartRange) -> str:
@@ -176,11 +174,31 @@ class PartUploader:
 
         target = self._upload.target
         path = part_path(target.bucket, self._upload.upload_id, piece.number)
-        response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size)
-        stored, sent = decode(response, PartEntry), readings[0]
-        if stored.size != piece.size or not sent.matches_part(stored, has_md5=_is_etag_md5(response)):
+        response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size, buffered=True)
+        stored = decode(response, PartEntry)
+        if stored.crc64nvme is None:
+            is_equal = self._matches_file(stored, piece, has_md5=_is_etag_md5(response))
+        else:
+            is_equal = (stored.size, stored.crc64nvme) == (piece.size, f"{readings[0].crc:016x}")
+        if not is_equal:
             raise Corrupt("BadDigest", f"part {piece.number} of {target} was not stored as it was sent")
         return stored.etag
+
+    def _matches_file(self, part: PartEntry, piece: PartRange, *, has_md5: bool = False) -> bool:
+        """Read a range of the file, and return whether a part on the server has the same bytes.
+
+        The ETag is compared only if the part has no SHA-256, or if `has_md5` says that the ETag is an MD5.
+        """
+        if part.size != piece.size:
+            return False
+        reader = _PartReader(self._descriptor, piece, NoMeter(), self._stopping)
+        digests: list[tuple[hashlib._Hash, str]] = [] if part.sha256 is None else [(hashlib.sha256(), part.sha256)]
+        if has_md5 or not digests:
+            digests.append((hashlib.md5(usedforsecurity=False), part.etag))
+        while data := reader.read(PIECE_BYTES):
+            for hasher, _ in digests:
+                hasher.update(data)
+        return all(hasher.hexdigest() == expected for hasher, expected in digests)
 
     def _open_part_reader(self, piece: PartRange) -> _PartReader:
         return _PartReader(self._descriptor, piece, self._meter, self._stopping)
@@ -208,7 +226,7 @@ class _UploadStopped(Exception):
 
 
 class _PartReader:
-    """Reads the bytes of one part from the file, hashing them and reporting progress."""
+    """Reads the bytes of one part from the file, computing their CRC-64/NVME and reporting progress."""
 
     def __init__(self, descriptor: int, piece: PartRange, meter: Meter, stopping: threading.Event) -> None:
         self._descriptor = descriptor
@@ -216,8 +234,7 @@ class _PartReader:
         self._meter = meter
         self._stopping = stopping
         self._counted = 0
-        self.md5 = hashlib.md5(usedforsecurity=False)
-        self.sha256 = hashlib.sha256()
+        self.crc = 0
 
     def read(self, size: int, /) -> bytes:
         """Return the next bytes, or no bytes at the end of the part or of the file."""
@@ -225,19 +242,10 @@ class _PartReader:
             raise _UploadStopped
         data = _read_at(self._descriptor, min(size, self._stop - self._at), self._at)
         self._at += len(data)
-        self.md5.update(data)
-        self.sha256.update(data)
+        self.crc = crc64nvme(data, self.crc)
         self._counted += len(data)
         self._meter.add(len(data))
         return data
-
-    def matches_part(self, part: PartEntry, *, has_md5: bool = False) -> bool:
-        """Return whether a part on the server matches the bytes that were read.
-
-        The ETag is compared only if the part has no SHA-256, or if `has_md5` says that the ETag is an MD5.
-        """
-        is_md5 = part.etag == self.md5.hexdigest()
-        return is_md5 if part.sha256 is None else part.sha256 == self.sha256.hexdigest() and (is_md5 or not has_md5)
 
     def undo_progress(self) -> None:
         """Subtract the bytes read from the progress meter, because they will be read again."""

@@ -11,3 +11,13 @@ class Meter(Protocol):
 
     def add(self, count: int) -> None:
         """Count more bytes. A negative count takes back bytes that will be sent again."""
+
+
+class NoMeter:
+    """A meter that shows nothing."""
+
+    def start(self, name: str, total: int | None) -> None:
+        """Do nothing."""
+
+    def add(self, count: int) -> None:
+        """Do nothing."""

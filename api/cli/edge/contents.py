@@ -12,13 +12,13 @@ from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import names
 from api.client.endpoint import find_connection_settings
-from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from cluster.errors import Unavailable
 from cluster.text import human_bytes, plural
 from trilith._client import listings
 from trilith._client.http import HttpClient
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings, require_endpoint
 
 _LINK_LIFETIME_S = 900

@@ -23,11 +23,11 @@ from api.migration.exporting.options import FOREIGN_REASON, Options
 from api.migration.exporting.results import Plan
 from api.migration.exporting.run import Export
 from api.migration.importing import run as importing
-from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural, plural_with_commas
 from trilith._client.http import HttpClient, decode, http_status_of
+from trilith._protocol.presigning import DEFAULT_REGION
 
 
 @click.command("s3")

@@ -9,17 +9,17 @@ from api.cli.importing.printing import print_report_and_set_exit_code, run_impor
 from api.cli.options import BUCKET, allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
 from api.client.endpoint import find_connection_settings
-from api.client.ports import is_same_cluster
 from api.client.s3 import S3Client
 from api.migration.importing.confirmations import COPY_DELETED_OPTION
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
 from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
 from api.migration.importing.source import BucketEndpoint, SourceClient, SourceStore
-from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
 from cluster.input_files import read_text
+from trilith._client.ports import is_same_cluster
 from trilith._client.settings import ConnectionSettings, require_endpoint
+from trilith._protocol.presigning import DEFAULT_REGION
 
 _KEYS_BYTES_MAX = 32 * 1024
 

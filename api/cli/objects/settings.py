@@ -18,12 +18,12 @@ from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_object_name
 from api.client import names
 from api.client.endpoint import find_connection_settings
-from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.text import decode_json, plural
 from trilith._client.http import HttpClient
 from trilith._client.names import Name
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings
 
 _version_option = version_option("Use this version of the object instead of the current one.")

@@ -15,11 +15,11 @@ from api.cli.shell.names import complete_object_name
 from api.cli.users import public_folders, stored_links
 from api.client import names
 from api.client.endpoint import find_connection_settings
-from api.client.presigned import presigned_link
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 from trilith._client import objects
 from trilith._client.http import HttpClient
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings, require_endpoint
 
 _CONTAINER_MARKER_PATHS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")

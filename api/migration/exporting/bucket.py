@@ -27,10 +27,10 @@ from api.migration.importing.listing import Version
 from api.migration.importing.report import ObjectCounts, ReportedItems
 from api.migration.importing.source_settings import has_object_acls
 from api.migration.importing.transfer import WorkerClients
-from api.protocols.s3.auth.signer import DEFAULT_REGION
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 from cluster.text import plural
+from trilith._protocol.presigning import DEFAULT_REGION
 
 _SSE_C_MESSAGE = "a version of this object is encrypted with a client's key (SSE-C), so only that client can copy it"
 _INEFFECTIVE_DENY_MESSAGE = (

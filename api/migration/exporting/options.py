@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from api.migration.exporting.identities import ClusterIdentities
 from api.migration.importing.run import JOBS_DEFAULT
-from api.protocols.s3.auth.signer import DEFAULT_REGION
+from trilith._protocol.presigning import DEFAULT_REGION
 
 FOREIGN_REASON = "it is foreign"
 """The reason why an item stays at the target if nothing shows that it came from this cluster."""

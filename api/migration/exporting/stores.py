@@ -15,10 +15,10 @@ from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
 from api.migration.importing.source import BucketEndpoint, SourceClient
 from api.operator.minio.admin.client import AdminClient
-from api.runtime.http.ports import PORTS_PATH, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError
 from trilith._client.http import Response, decode, http_status_of
 from trilith._client.settings import ConnectionSettings
+from trilith._protocol.ports import PORTS_PATH, PortsDocument
 
 type TargetKind = Literal["minio", "trilith", "plain"]
 """The kind of store that an export writes to.

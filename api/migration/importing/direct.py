@@ -71,7 +71,7 @@ class DirectResponse(Response):
             self.headers.set_raw(name, value)
         self._pieces = filter(None, pieces)
 
-    def iter_pieces(self) -> Iterator[bytes]:
+    def iter_pieces(self, piece_bytes: int = 0) -> Iterator[bytes]:
         return self._pieces
 
 

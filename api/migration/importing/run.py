@@ -11,7 +11,6 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.ports import fetch_ports_document
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.importing.buckets import (
@@ -38,6 +37,7 @@ from cluster.text import human_bytes
 from metaraft.protocol.model import CODED_BYTES_MIN
 from trilith._client.http import decode
 from trilith._client.paths import bucket_path
+from trilith._client.ports import fetch_ports_document
 from trilith._client.settings import ConnectionSettings
 from trilith._protocol.schema import BucketEntry, QuotaList
 

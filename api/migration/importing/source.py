@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from api.client.s3 import S3Client
-from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused, TrilithError
 from cluster.outside_proxy import environment_proxy_for_url
 from trilith._client.http import Response, http_status_of
 from trilith._client.settings import ConnectionSettings, require_endpoint
+from trilith._protocol.presigning import DEFAULT_REGION
 
 THROTTLED_ATTEMPTS = 30
 """The number of attempts for a request that the source throttles. Without Retry-After, these attempts last more than

@@ -14,12 +14,12 @@ from api.operator.console.signing import SessionKey
 from api.protocols.rest.bodies import json_response, read_json
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from api.runtime.http.messages import Request, Response
-from api.runtime.http.ports import PortName
 from cluster.errors import Refused
 from cluster.limits import KIB
 from trilith._client.names import Name
 from trilith._client.settings import ConnectionSettings
-lazy from api.client.presigned import presigned_link
+from trilith._protocol.ports import PortName
+lazy from trilith._client.presigned import presigned_link
 
 _HOST = re.compile(r"(?P<name>[A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?")
 _TYPE = re.compile(r"[a-z]+/[A-Za-z0-9.+-]+(; ?charset=[A-Za-z0-9-]+)?")

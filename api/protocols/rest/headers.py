@@ -1,7 +1,8 @@
 """Parses the headers and query parameters of the REST API: metadata, copy sources and numbers. Does no I/O."""
 
-from collections.abc import Mapping
-from urllib.parse import unquote_to_bytes
+import re
+from collections.abc import Iterator, Mapping
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 from api.core.operations.names import decode_key
 from api.core.operations.values import ObjectDescription, ObjectToCopy
@@ -20,6 +21,12 @@ COPY_SOURCE_VERSION = "x-copy-source-version"
 METADATA_DIRECTIVE = "x-metadata-directive"
 IDEMPOTENCY_KEY_CHARS_MAX = 255
 
+CONTENT_TYPE, METADATA = "x-content-type", "x-metadata"
+"""The alternatives for generated clients, because OpenAPI can declare neither Content-Type nor a pattern of headers."""
+
+HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
+CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
 
 def parse_object_metadata(headers: Mapping[str, str], limits: Limits, key: str = "") -> ObjectDescription:
     """Parse an object's content type, stored headers and user metadata from the request headers. Without a
@@ -29,11 +36,13 @@ def parse_object_metadata(headers: Mapping[str, str], limits: Limits, key: str =
     """
     metadata: dict[str, str] = {}
     size = 0
-    for name, value in headers.items():
+    for name, value in (*headers.items(), *_expand_metadata_header(headers)):
         if name.startswith(METADATA_PREFIX):
             metadata_name = name[len(METADATA_PREFIX) :]
             if not metadata_name:
                 raise Refused("InvalidHeader", f"header {name!r} has no name after the prefix")
+            if metadata_name in metadata:
+                raise Refused("InvalidHeader", f"the metadata name {metadata_name[:80]!r} is given twice")
             metadata[metadata_name] = value
             size += len(metadata_name) + len(value.encode())
     if size > limits.user_metadata_bytes_max:
@@ -44,7 +53,22 @@ def parse_object_metadata(headers: Mapping[str, str], limits: Limits, key: str =
             limit={"user_metadata_bytes_max": limits.user_metadata_bytes_max},
         )
     stored = {name: headers[name] for name in STORED_HEADERS if name in headers}
-    return ObjectDescription(headers.get("content-type") or guess_content_type(key), stored, metadata)
+    content_type = headers.get(CONTENT_TYPE) or headers.get("content-type") or guess_content_type(key)
+    return ObjectDescription(content_type, stored, metadata)
+
+
+def _expand_metadata_header(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the `x-amz-meta-*` headers that X-Metadata stands for. Raises Refused (InvalidHeader) if it is invalid."""
+    if not (text := headers.get(METADATA)):
+        return
+    try:
+        pairs = parse_qsl(text, keep_blank_values=True, strict_parsing=True, errors="strict")
+    except ValueError:
+        raise Refused("InvalidHeader", f"{METADATA} {text[:80]!r} is not like a=1&b=2 in UTF-8") from None
+    for name, value in pairs:
+        if not name.isascii() or not HEADER_NAME.fullmatch(name.lower()) or CONTROL_CHARACTER.search(value):
+            raise Refused("InvalidHeader", f"{METADATA}: {name[:80]!r} or its value cannot be part of an HTTP header")
+        yield METADATA_PREFIX + name.lower(), value.strip()
 
 
 def check_body_size(length: int | None, limits: Limits) -> int | None:

@@ -129,9 +129,27 @@ async def _copy_object() -> Response:
 async def get_object() -> Response:
     """Download an object or a byte range of it. With `?metadata`, get its metadata as JSON instead. `?version=ID`
     selects a version other than the current one. HEAD returns the same headers without a body."""
+    return await _read_object(as_json="metadata" in request.query)
+
+
+@blueprint.get("/buckets/<name:bucket>/metadata/<rest:key>")
+@described(
+    action="s3:GetObject",
+    returns=schema.ObjectMetadata,
+    status=(200, 304),
+    headers=(*CONDITIONS, *CHECK_CONTENT),
+    query=("version",),
+    logged_as="object",
+)
+async def get_object_metadata() -> Response:
+    """Get an object's metadata as JSON. Unlike `?metadata`, this route has a single type of response, which generated
+    clients need."""
+    return await _read_object(as_json=True)
+
+
+async def _read_object(*, as_json: bool) -> Response:
     headers, key = request.message.headers, request.key
     head = request.message.method == "HEAD"
-    as_json = "metadata" in request.query
     offset, length = requested_start_and_length(headers.get("range"))
     found = await operations.objects.find(
         request.bucket,
@@ -142,7 +160,7 @@ async def get_object() -> Response:
         offset=offset,
         length=length,
     )
-    unlocked = await _decrypt_object_key_if_needed(found)
+    unlocked = await _decrypt_object_key_if_needed(found, as_json=as_json)
     found, version = unlocked.found, unlocked.found.version
     fields = with_cache_headers(_object_headers(found), found, headers, request.call)
     for name in CONDITION_HEADERS:
@@ -182,13 +200,13 @@ async def get_object() -> Response:
     return Response(status, tuple(fields), stream=content, length=length)
 
 
-async def _decrypt_object_key_if_needed(found: ObjectFound) -> UnlockedVersion:
+async def _decrypt_object_key_if_needed(found: ObjectFound, *, as_json: bool) -> UnlockedVersion:
     """Obtain the decryption key of an encrypted object, if the request needs it.
 
     A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
     """
     arguments = found, request.key, parse_customer_key(request.message), request.call
-    if "metadata" in request.query:
+    if as_json:
         return await operations.objects.try_decrypt_checksums(*arguments)
     if request.message.method == "HEAD":
         return await operations.objects.decrypt_object_key(*arguments, "checksums")
@@ -257,9 +275,9 @@ def _object_headers(found: ObjectFound) -> list[tuple[str, str]]:
 
 
 def _checksum_headers(version: Version) -> list[tuple[str, str]]:
-    """Return the header with a full-object checksum: the SHA-256, or the CRC64NVME for a multipart object."""
-    sha256 = descriptions.repr_digest(version.checksums)
-    if sha256 is not None:
-        return [("repr-digest", sha256)]
-    crc = descriptions.checksum_hex(version.checksums, "CRC64NVME")
-    return [] if crc is None else [("x-crc64nvme", crc)]
+    """Return the headers with the full-object checksums. A multipart object has only the CRC64NVME."""
+    found = {
+        "repr-digest": descriptions.repr_digest(version.checksums),
+        "x-crc64nvme": descriptions.checksum_hex(version.checksums, "CRC64NVME"),
+    }
+    return [(name, value) for name, value in found.items() if value is not None]

@@ -1,7 +1,6 @@
 """REST routes for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
 transaction step."""
 
-import re
 from dataclasses import replace
 
 from msgspec import UNSET
@@ -33,7 +32,13 @@ from api.core.operations.values import (
 )
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.errors import error_code
-from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, parse_object_metadata
+from api.protocols.rest.headers import (
+    CONTROL_CHARACTER,
+    HEADER_NAME,
+    METADATA_PREFIX,
+    STORED_HEADERS,
+    parse_object_metadata,
+)
 from api.protocols.rest.request import request, services
 from api.protocols.rest.unsupported_headers import refuse_headers
 from api.runtime.http.conditions import parse_entity_tags
@@ -157,9 +162,6 @@ HEADER_CHARACTERS_MAX = 8 * KIB
 """The maximum length of a stored header or a condition in a transaction. S3 allows this many bytes for all headers of a
 PUT."""
 
-_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-
 
 def operation_to_step(operation: AnyOperation, limits: Limits) -> Step:
     """Validate an operation, and convert it to a transaction step. Raises Refused if it is invalid."""
@@ -227,7 +229,7 @@ def _parse_metadata(operation: PutOperation | CopyOperation, limits: Limits) -> 
         )
     headers["content-type"] = operation.content_type or ""
     for name, value in (operation.metadata or {}).items():
-        if not name.isascii() or not _HEADER_NAME.fullmatch(name.lower()):
+        if not name.isascii() or not HEADER_NAME.fullmatch(name.lower()):
             raise _invalid_argument_error(
                 f"the metadata name {name[:80]!r} has characters that are not allowed in an HTTP header name"
             )
@@ -239,7 +241,7 @@ def _parse_metadata(operation: PutOperation | CopyOperation, limits: Limits) -> 
 
 
 def _validate_header_value(name: str, value: str) -> str:
-    if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
+    if len(value) > HEADER_CHARACTERS_MAX or CONTROL_CHARACTER.search(value):
         raise _invalid_argument_error(
             f"the value of {name[:80]} must have at most {HEADER_CHARACTERS_MAX} characters, and no control characters"
         )

@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from functools import cache, lru_cache
 
-from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS
+from api.protocols.rest.headers import CONTENT_TYPE, METADATA, METADATA_PREFIX, STORED_HEADERS
 from api.runtime.openapi.parameters import DIGEST_HEADERS
 from cluster.errors import Refused
 
@@ -33,7 +33,7 @@ _VERSION = ("x-version-id", "x-amz-version-id")
 
 _OF_WRITE = (
     *("if-*", "range", "content-range", "content-encoding", "x-amz-meta-*", "x-amz-trailer", "x-amz-mp-object-size"),
-    *(*DIGEST_HEADERS, "x-minio-force-create"),
+    *(*DIGEST_HEADERS, "x-minio-force-create", CONTENT_TYPE, METADATA),
 )
 
 _SIGNIFICANT_BY_METHOD = {"GET": _VERSION, "HEAD": _VERSION, "DELETE": (*_OF_WRITE, *_VERSION, "x-minio-force-delete")}
@@ -98,7 +98,7 @@ def refuse_metadata_of_copy(headers: Mapping[str, str]) -> None:
     """Check that a copy without X-Metadata-Directive specifies no metadata, because it keeps that of its source."""
     given = {name: value for name, value in headers.items() if value.partition(";")[0] not in _VALUES_OF_LIBRARIES}
     reason = "applies to a copy only with X-Metadata-Directive: REPLACE"
-    refuse_headers(headers, (f"{METADATA_PREFIX}*",), reason)
+    refuse_headers(headers, (f"{METADATA_PREFIX}*", CONTENT_TYPE, METADATA), reason)
     refuse_headers(given, ("content-type", *STORED_HEADERS), reason)
 
 

@@ -83,10 +83,12 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     ),
     "Range": ("string", "One range of bytes, such as `bytes=0-1023`."),
     "Repr-Digest": ("string", "The SHA-256 of the body as in RFC 9530. On a mismatch nothing is stored."),
+    "X-Content-Type": ("string", "The content type of the object. It takes precedence over `Content-Type`."),
     "X-Copy-Source": ("string", "The object to copy, as `BUCKET/KEY`. Send this header instead of a body."),
     "X-Copy-Source-If-Match": ("string", "Copy only if the ETag of the source equals this value."),
     "X-Copy-Source-Range": ("string", "The range of the source to copy, such as `bytes=0-1023`."),
     "X-Copy-Source-Version": ("string", "The version of the source to copy."),
+    "X-Metadata": ("string", "The user metadata of the object, written as a query string: `a=1&b=2`."),
     "X-Metadata-Directive": (
         "string",
         "With `REPLACE`, a copy gets the metadata of the request instead of the source.",
@@ -106,7 +108,7 @@ REQUIRED_PARAMETERS = frozenset({"action", "at", "from", "id", "key"})
 
 NEW_OBJECT_HEADERS = (
     *("x-amz-storage-class", "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
-    *("Content-Encoding", "x-amz-meta-*"),
+    *("Content-Encoding", "X-Content-Type", "X-Metadata", "x-amz-meta-*"),
 )
 """The headers of a request that creates an object or starts a multipart upload."""
 

@@ -9,7 +9,6 @@ import socket
 
 import trio
 
-from api.runtime.http.ports import PortName
 from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.sockets import Listener, bind
 from api.runtime.workers.states import WorkerStates
@@ -20,6 +19,7 @@ from cluster.local.first_layout import was_created_by_server_command
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
 from cluster.ports import format_listen_address, is_loopback
+from trilith._protocol.ports import PortName
 
 _WORKER = "public_port"
 

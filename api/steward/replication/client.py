@@ -7,12 +7,12 @@ from typing import Any
 
 from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
-from api.protocols.s3.auth.signer import DEFAULT_REGION
 from api.runtime.outbound.tls import tls_context
 from cluster.outside_proxy import configured_proxy_for_url
 from metaraft.protocol.targets import TARGETS_MAX, Target
 from trilith._client.http import Response
 from trilith._client.settings import ConnectionSettings
+from trilith._protocol.presigning import DEFAULT_REGION
 
 _context_lock = threading.Lock()
 

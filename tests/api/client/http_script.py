@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from api.runtime.http.ports import PORTS_PATH
+from trilith._protocol.ports import PORTS_PATH
 from trilith._protocol.signatures import RequestKey, StreamDecryptor, parse_authorization
 
 SECRETS = ("SK", "root-secret")

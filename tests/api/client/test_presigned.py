@@ -9,9 +9,9 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.client.presigned import presigned_link
 from cluster.errors import Refused
 from trilith._client.names import Name
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings
 
 NOW = datetime.datetime(2026, 1, 31, 12, 0, 0, tzinfo=datetime.UTC)

@@ -15,7 +15,6 @@ from typing import Literal, NamedTuple
 
 from blake3 import blake3
 
-from api.client.s3 import decode_header_value
 from api.core.access.policies.minio_imports import Widening, import_bucket_policy
 from api.core.events.notifications.rules import MINIO_RULES_MAX
 from api.core.operations.names import bucket_name_error
@@ -41,6 +40,7 @@ from cluster.linux import IS_LINUX
 from cluster.text import plural_with_commas
 from cluster.volumes import is_on_spinning_drive
 from metaraft.protocol.level_limits import BUCKETS_MAX
+from trilith._client.http import decode_header_value
 
 _IMPORT_S_PER_OBJECT, _IMPORT_S_PER_BYTE, _IMPORT_S_PER_COMPRESSED_BYTE = 0.002, 10e-9, 200e-9
 """The estimated import time per version, per byte, and additionally per byte that MinIO has compressed.

@@ -7,10 +7,10 @@ because an IAM export does not identify its MinIO server.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from api.client.ports import fetch_ports_document
 from api.migration.importing.confirmations import DELETED_REASON
 from api.migration.importing.record import ImportRecord
 from cluster.errors import Refused
+from trilith._client.ports import fetch_ports_document
 from trilith._client.settings import ConnectionSettings
 
 

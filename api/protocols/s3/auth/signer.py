@@ -1,12 +1,10 @@
 """Signs requests with Signature Version 4, for the command line, imports and the console. Does no I/O.
 
 A path is signed as it is given, so the caller must encode it. Source: S3 API Reference, 'Signature Calculations for the
-Authorization Header' and 'Authenticating Requests: Using Query Parameters'.
+Authorization Header'.
 """
 
 from collections.abc import Mapping
-from typing import Protocol
-from urllib.parse import quote, urlencode
 
 from api.protocols.s3.auth.canonical_request import canonical_headers, canonical_queries
 from api.protocols.s3.auth.signing_key import (
@@ -18,21 +16,9 @@ from api.protocols.s3.auth.signing_key import (
     format_timestamp,
     string_to_sign,
 )
-
-DEFAULT_REGION = "us-east-1"
-"""The region to sign for by default. Trilith accepts a signature for any region."""
+from trilith._protocol.presigning import DEFAULT_REGION, Key
 
 _keys = SigningKeyCache(8)
-
-
-class Key(Protocol):
-    """An access key with its secret."""
-
-    @property
-    def access_key(self) -> str: ...
-
-    @property
-    def secret_key(self) -> str: ...
 
 
 def sign_headers(
@@ -55,27 +41,6 @@ def sign_headers(
     made = _compute_request_signature(key, timestamp, scope, method, target, covered, headers["x-amz-content-sha256"])
     fields = f"Credential={key.access_key}/{scope}, SignedHeaders={';'.join(sorted(covered))}, Signature={made}"
     return {"x-amz-date": timestamp, "authorization": f"{ALGORITHM} {fields}"}
-
-
-def build_presigned_query(
-    key: Key, method: str, host: str, path: str, parameters: Mapping[str, str], now: float, expires_s: int
-) -> str:
-    """Return the query string of a presigned S3 URL: `parameters`, and a signature that is valid from the Unix time
-    `now`."""
-    timestamp = format_timestamp(now)
-    scope = Scope(timestamp[:8], DEFAULT_REGION)
-    claim = {
-        "X-Amz-Algorithm": ALGORITHM,
-        "X-Amz-Credential": f"{key.access_key}/{scope}",
-        "X-Amz-Date": timestamp,
-        "X-Amz-Expires": str(expires_s),
-        "X-Amz-SignedHeaders": "host",
-    }
-    query = urlencode(sorted({**claim, **parameters}.items()), quote_via=quote)
-    made = _compute_request_signature(
-        key, timestamp, scope, method, f"{path}?{query}", {"host": host}, "UNSIGNED-PAYLOAD"
-    )
-    return f"{query}&X-Amz-Signature={made}"
 
 
 def _compute_request_signature(

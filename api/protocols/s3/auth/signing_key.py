@@ -18,13 +18,14 @@ from api.core.encryption.headers import redact_customer_keys
 from api.runtime.http.conditions import parse_date_ms
 from api.runtime.http.records import record
 from cluster.errors import Refused
+from trilith._protocol.presigning import ALGORITHM as ALGORITHM  # noqa: PLC0414 - re-exported
+from trilith._protocol.presigning import EXPIRES_S_MAX as EXPIRES_S_MAX  # noqa: PLC0414
+from trilith._protocol.presigning import derive_signing_key as derive_signing_key  # noqa: PLC0414
+from trilith._protocol.presigning import format_timestamp as format_timestamp  # noqa: PLC0414
 
-ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW_S_MAX = 900
 """Largest difference between the clocks of client and server (S3: 15 minutes)."""
 
-EXPIRES_S_MAX = 604_800
-"""The longest lifetime of a presigned URL. As in S3 it is seven days, the lifetime of a signing key."""
 
 new_sha256 = hashlib.sha256().copy
 """Create a SHA-256 hasher by copying an empty one. This takes half as long as the constructor, which looks up the
@@ -95,14 +96,6 @@ class SigningKeyCache:
 def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
     # The secret is hashed, so that the cache does not retain the secret of a deleted access key.
     return hashlib.blake2s(secret.encode()).digest(), scope
-
-
-def derive_signing_key(secret: str, scope: Scope) -> bytes:
-    """Derive the Signature Version 4 signing key for a credential scope from a secret key."""
-    key = f"AWS4{secret}".encode()
-    for part in (scope.date, scope.region, scope.service, "aws4_request"):
-        key = hmac.digest(key, part.encode(), "sha256")
-    return key
 
 
 def compute_signature(key: bytes, string_to_sign: str) -> str:
@@ -233,11 +226,6 @@ def parse_timestamp(text: str) -> float | None:
         return datetime.strptime(text, "%Y%m%dT%H%M%S%z").timestamp()
     except ValueError:
         return None
-
-
-def format_timestamp(seconds: float) -> str:
-    """Format a Unix time as `yyyymmddThhmmssZ`, the timestamp format of Signature Version 4."""
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
 def parse_time(text: str) -> float | None:

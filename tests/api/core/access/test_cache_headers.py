@@ -6,10 +6,10 @@ import json
 import time
 from urllib.parse import urlsplit
 
-from api.client.presigned import presigned_link
 from chaos.harness.signing import Signer
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 from trilith._client.names import Name
+from trilith._client.presigned import presigned_link
 from trilith._client.settings import ConnectionSettings
 
 DEFAULT = "public, max-age=60, s-maxage=600"

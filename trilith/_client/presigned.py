@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
-from api.protocols.s3.auth.signer import build_presigned_query
-from cluster.errors import Refused
 from trilith._client.names import Name
 from trilith._client.settings import ConnectionSettings
+from trilith._errors import Refused
+from trilith._protocol.presigning import build_presigned_query
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 

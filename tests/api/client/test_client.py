@@ -1,0 +1,77 @@
+"""`trilith.Client` against scripted servers: how it finds a cluster, and what it does when a connection breaks."""
+
+import hashlib
+from base64 import b64encode
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+import trilith
+from api.client import logins
+from tests.api.client.http_script import answering, scripted
+from tests.api.refusals import raises_code
+from trilith._client import http
+from trilith._client.profiles import Profile
+
+DIGEST = f'ETag: "e"\r\nRepr-Digest: sha-256=:{b64encode(hashlib.sha256(b"hello").digest()).decode()}:\r\n'
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses_or_settings(monkeypatch, tmp_path):
+    monkeypatch.setattr(http.HttpClient, "pause", lambda *_: None)
+    monkeypatch.setattr("os.environ", {"XDG_CONFIG_HOME": str(tmp_path)})
+
+
+def box_at(script):
+    return trilith.Client(script.endpoint, access_key="AK", secret_key="SK").bucket("box")
+
+
+def breaking_off(headers=""):
+    return lambda connection, _: connection.sendall(f"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n{headers}\r\nhe".encode())
+
+
+def test_the_cluster_comes_from_the_arguments_a_profile_or_the_environment(monkeypatch):
+    with raises_code(trilith.Refused, "NoProfile"):
+        trilith.Client()
+    for name in ("usual", "named"):
+        logins.save(name, Profile((f"http://{name}.invalid",), "AK", "SK"), b"")
+    logins.set_default_profile("usual")
+    assert "usual" in repr(trilith.Client())
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "other")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    with raises_code(trilith.Refused, "TwoKeys"):
+        trilith.Client()
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
+    assert "exported" in repr(trilith.Client())
+    assert "named" in repr(trilith.Client(profile="named"))
+    monkeypatch.setenv("TRILITH_PROFILE", "named")
+    assert "named" in repr(trilith.Client())
+    assert "given" in repr(trilith.Client("http://given.invalid"))
+
+
+def test_a_broken_download_continues_at_the_same_byte_of_the_same_object():
+    rest = answering(206, b"llo", headers='ETag: "e"\r\nContent-Range: bytes 2-4/5\r\n')
+    with scripted(breaking_off(DIGEST), rest) as script:
+        assert box_at(script).get("x").content == b"hello"
+    assert (script.seen[1].header("Range"), script.seen[1].header("If-Match")) == ("bytes=2-", '"e"')
+
+
+def test_a_wrong_checksum_is_raised_before_the_last_bytes_are_read():
+    with scripted(answering(200, b"hallo", headers=DIGEST)) as script, pytest.raises(trilith.Corrupt):
+        box_at(script).open("x")
+
+
+def test_a_write_whose_response_breaks_off_is_retried_under_the_same_key():
+    with scripted(breaking_off(), answering(200, b"{}")) as script:
+        box_at(script).delete("x")
+    assert script.seen[0].header("Idempotency-Key") == script.seen[1].header("Idempotency-Key") != ""
+
+
+def test_a_write_is_not_retried_once_the_cluster_may_have_forgotten_its_result(monkeypatch):
+    monkeypatch.setattr(http, "time", SimpleNamespace(monotonic=count(step=60).__next__))
+    with scripted(breaking_off(), answering(200, b"{}")) as script:
+        with pytest.raises(trilith.OutcomeUnknown):
+            box_at(script).delete("x")
+        box_at(script).delete("y")
+    assert [seen.target[-1] for seen in script.seen] == ["x", "y"]
