@@ -4,6 +4,9 @@ The rules of identities and buckets are cached with the access revision at which
 `api.core.access.authorization_state` verifies that they are still in force. A denial is always based on rules that were
 read after the request arrived.
 
+Most policies treat all keys of a bucket alike. Such a decision is made once for a caller, an action and a bucket, and
+is used again until any access rule changes.
+
 As in S3, every caller gets NoSuchBucket for a missing bucket. A caller gets NoSuchKey for a missing object only if the
 caller may request a listing that would show that key (S3: 'GetObject', 'Permissions'). In that case, the caller does
 not need the permission to read the object.
@@ -27,7 +30,7 @@ from api.core.access.encryption import ENCRYPTION_KEYS, upload_condition_keys, w
 from api.core.access.identities import BUCKET_TAGS, bucket_rules, decode_bucket_tags
 from api.core.access.keyring import Keyring
 from api.core.access.policies.acl import DELETE_ACTIONS, owner_of_new_object
-from api.core.access.policies.actions import READ_SNAPSHOTS
+from api.core.access.policies.actions import ACTIONS, READ_SNAPSHOTS
 from api.core.access.policies.condition_keys import (
     condition_key_depends_on_client,
     key_applies_to_action,
@@ -36,7 +39,7 @@ from api.core.access.policies.condition_keys import (
 from api.core.access.policies.decision import UPLOAD_INITIATOR_ACTIONS, Caller, Decision, StoredObject, decide
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy
-from api.core.access.policies.folders import decide_access_to_key_prefix
+from api.core.access.policies.folders import decide_access_to_key_prefix, decide_for_all_keys
 from api.core.access.policies.listings import OBJECT_READ_ACTIONS, decide_if_caller_may_list_key
 from api.core.access.policies.statements import Statement
 from api.core.access.principal import (
@@ -55,7 +58,7 @@ from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import STORABLE_BUCKET_NAME
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.iam.changes import bucket_subject
+from metaraft.protocol.iam.changes import Subjects, bucket_subject
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
 from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, VersionSelector
 from metaraft.protocol.queries.buckets import (
@@ -69,7 +72,7 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
 
 _CACHE_MAX = 1024
-"""The maximum number of buckets whose access rules are cached."""
+"""The maximum number of buckets whose access rules are cached, and of cached decisions."""
 
 _DECISIONS_PER_YIELD = 32
 """How many entries of a listing are authorized before yielding to other requests. A large policy makes each decision
@@ -101,6 +104,19 @@ class _CachedBucket:
     revision: int
 
 
+@record
+class _BucketWideDecision:
+    """The decision on an action for all keys of a bucket, by the rules of one access revision."""
+
+    caller: Caller
+    """Keeps the caller alive, so that no other caller gets its `id`."""
+    revision: int
+    bucket: _CachedBucket
+    subjects: Subjects
+    allowed: Decision | None
+    """None if the action is denied, or if each request needs a decision of its own."""
+
+
 class Authorizer:
     """Authorizes requests by the current policies and ACLs."""
 
@@ -126,6 +142,7 @@ class Authorizer:
         self._may_exist = may_exist
         self._aliases = SnapshotAliasResolver(meta)
         self._buckets: dict[str, _CachedBucket] = {}
+        self._bucket_wide: dict[tuple[int, str, str], _BucketWideDecision] = {}  # by the caller's `id`, action, bucket
 
     async def require(
         self,
@@ -147,8 +164,10 @@ class Authorizer:
         """
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
-        decide_for = partial(self._authorize_check, check)
-        call.authorization.add_decision(self._meta, decide_for, await decide_for(call))
+        decide_for, revision = partial(self._authorize_check, check), self._meta.access_revision
+        if not (key and not is_folder and self._allow_by_bucket_wide_decision(check, call, revision)):
+            revision = await decide_for(call)
+        call.authorization.add_decision(self._meta, decide_for, revision)
         for row in call.rows.values():
             if (
                 row.rates
@@ -156,6 +175,36 @@ class Authorizer:
                 and (ticket := current_ticket.get()) is not None
             ):
                 ticket.apply_rate_limit(("bucket", row.name), row.rates)
+
+    def _allow_by_bucket_wide_decision(self, check: Check, call: Call, revision: int) -> bool:
+        """If the cached rules allow an action on all keys of the bucket, record that in the call and return True."""
+        principal, action, name = call.principal, check.action, check.bucket
+        if not self._keyring.is_principal_current(principal):
+            return False
+        wide = self._bucket_wide.get(asked := (id(caller := principal.caller), action, name))
+        if wide is None or wide.revision != revision or wide.bucket is not self._buckets.get(name):
+            if (
+                name.endswith(ALIAS_SUFFIX)
+                or ACTIONS[action] != "object"
+                or (known := self._cached_bucket_rules(name, call)) is None
+            ):
+                return False
+            if len(self._bucket_wide) >= _CACHE_MAX:
+                self._bucket_wide.clear()
+            decision, subjects = decide_for_all_keys(caller, action, name, known.rules), (bucket_subject(name),)
+            allowed = decision if decision is not None and decision.allowed else None
+            wide = self._bucket_wide[asked] = _BucketWideDecision(caller, revision, known, subjects, allowed)
+        if wide.allowed is None:
+            return False
+        call.authorization.subjects.update(principal.subjects, wide.subjects)
+        call.notes.record_decision(action, f"arn:aws:s3:::{name}/{check.key}", wide.allowed, allowed=True)
+        self._record_bucket(check, call, wide.bucket)
+        return True
+
+    def _record_bucket(self, check: Check, call: Call, known: _CachedBucket) -> None:
+        call.record_authorized_bucket(known.row, check.context.client)
+        if check.action == "s3:PutObject" and call.principal.name != self._keyring.root:
+            call.owners[check.bucket] = self._owner_of_new_object(call.principal.name, known.rules)
 
     async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
         """Return whether the caller has an optional permission, which the request can proceed without. A denial is not
@@ -446,9 +495,7 @@ class Authorizer:
         principal = await self._current_principal(call, fresh=fresh and not on_bucket)
         if on_bucket:
             known = await self._get_bucket_rules(check.bucket, call, fresh=fresh)
-            call.record_authorized_bucket(known.row, check.context.client)
-            if check.action == "s3:PutObject" and principal.name != self._keyring.root:
-                call.owners[check.bucket] = self._owner_of_new_object(principal.name, known.rules)
+            self._record_bucket(check, call, known)
         return await self._evaluate_rules(principal.caller, check, call, known)
 
     async def _evaluate_rules(self, caller: Caller, check: Check, call: Call, known: _CachedBucket | None) -> Decision:

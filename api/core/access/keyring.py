@@ -121,8 +121,8 @@ class Keyring:
         `matches` must compare in constant time, and may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: CachedKey | None
-        current = self._cached_key_if_current(access_key)
-        for found in self._entries_for_valid_secrets(current):
+        current = self._current_entries(access_key)
+        for found in current:
             if matches(found.secret):
                 break
         else:
@@ -136,6 +136,15 @@ class Keyring:
         if self._uses is not None and access_key != self.root_key:
             self._uses.record_use(access_key, service, region)
         return found
+
+    def is_principal_current(self, principal: Principal) -> bool:
+        """Return whether `refresh_principal` would certainly return this principal itself, without a query."""
+        if principal.session is not None:
+            return False
+        if not principal.access_key:
+            return True
+        current = self._current_entries(principal.access_key)
+        return bool(current) and current[0].principal is principal
 
     async def refresh_principal(
         self, principal: Principal, *, deadline: float, trace_id: str = "", fresh: bool = False
@@ -151,7 +160,7 @@ class Keyring:
             return (await self._load_session(principal.session, deadline, trace_id, fresh=fresh)).principal
         if not principal.access_key:
             return principal
-        known = self._cached_key_if_current(principal.access_key)
+        known = next(iter(self._current_entries(principal.access_key)), None)
         if fresh or known is None:
             known = await self._fetch_and_cache_key(principal.access_key, deadline, trace_id)
         if known is None or known.principal.secret != principal.secret:
@@ -242,7 +251,7 @@ class Keyring:
         """Look up an access key whose secret has the fingerprint `mark`. Raises Refused (InvalidCredentials) if the key
         is gone or its secret has changed."""
         if access_key == self.root_key or not fresh:
-            for known in self._entries_for_valid_secrets(self._cached_key_if_current(access_key)):
+            for known in self._current_entries(access_key):
                 if self._sealer.matches_keyed_hash(known.secret, mark):
                     return known
         found = None if access_key == self.root_key else await self._fetch_and_cache_key(access_key, deadline, trace_id)
@@ -288,14 +297,13 @@ class Keyring:
         knows."""
         return self._meta.access_changes.are_rules_unchanged_since_revision(known.principal.subjects, known.revision)
 
-    def _entries_for_valid_secrets(self, known: CachedKey | None) -> tuple[CachedKey, ...]:
-        """Return one entry for each valid secret of an access key. Only the root key can have several secrets."""
-        return () if known is None else self._roots if known is self._roots[0] else (known,)
-
-    def _cached_key_if_current(self, access_key: str) -> CachedKey | None:
-        """Return the cached access key, or None if it is not cached or is known to have changed."""
+    def _current_entries(self, access_key: str) -> tuple[CachedKey, ...]:
+        """Return one cached entry for each valid secret of an access key, or none if the key is not cached or is known
+        to have changed. Only the root key can have several secrets."""
+        if access_key == self.root_key:
+            return self._roots
         known = self._cached_key(access_key)
-        return known if known is None or access_key == self.root_key or self._is_cached_key_current(known) else None
+        return (known,) if known is not None and self._is_cached_key_current(known) else ()
 
     def _cached_key(self, access_key: str) -> CachedKey | None:
         if access_key == self.root_key:

@@ -167,8 +167,9 @@ class RequestLogFields(msgspec.Struct):
     def record_decision(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
         """Record an authorization decision. A decision about an additional permission is only recorded if it denies the
         request."""
-        self.record_action(action, resource)
-        if action == self.action and resource == self.resource:
+        if not self.resource:
+            self.action, self.resource, self.decision = action, resource, decision
+        elif action == self.action and resource == self.resource:
             self.decision = decision
         elif not allowed:
             self.decision = f"{decision} ({action} on {resource})"
@@ -274,10 +275,10 @@ def parse_query(raw: bytes) -> dict[str, str]:
     for item in raw.split(b"&"):
         if not item:
             continue
-        raw_name, _, raw_value = item.partition(b"=")
+        raw_name, _, raw_value = item.replace(b"+", b" ").partition(b"=")
         try:
-            name = unquote_to_bytes(raw_name.replace(b"+", b" ")).decode()
-            value = unquote_to_bytes(raw_value.replace(b"+", b" ")).decode()
+            name = (unquote_to_bytes(raw_name) if b"%" in raw_name else raw_name).decode()
+            value = (unquote_to_bytes(raw_value) if b"%" in raw_value else raw_value).decode()
         except UnicodeDecodeError:
             raise Refused("InvalidArgument", f"query parameter {item[:64]!r} is not UTF-8") from None
         if name in parameters:

@@ -13,7 +13,7 @@ from cluster.limits import KEY_BYTES_MAX
 
 _IMPOSSIBLE_SUFFIX = "\0" * KEY_BYTES_MAX
 """An object key suffix that no real key has. A policy pattern can only match it with a `*`, which then also matches
-every other suffix."""
+every other suffix that is long enough for the pattern's `?`."""
 
 _LISTING_ACTIONS = frozenset({"s3:ListBucket", "s3:ListBucketVersions"})
 
@@ -41,7 +41,36 @@ def decide_access_to_key_prefix(
     for source, statement in statements:
         if action in statement.actions and _may_exclude_some_objects(statement, arn_prefix, facts):
             return Decision(False, "statement", source, statement.number, statement.sid)
+    marks = max((one.count("?") for _, statement in statements for one in statement.written_resources), default=0)
+    shortest = 0 if arn_prefix.partition("/")[2] else 1  # no key is empty
+    for length in range(shortest, min(marks, KEY_BYTES_MAX)):
+        if not (short := decide(caller, action, arn_prefix + _IMPOSSIBLE_SUFFIX[:length], context, bucket)).allowed:
+            return short
     return decision
+
+
+def decide_for_all_keys(caller: Caller, action: str, name: str, bucket: Bucket) -> Decision | None:
+    """Return the decision that `decide` gives for an action on any object of the bucket `name`, in any request.
+
+    Return None if the decision, or the rule that makes it, may depend on the key, the object or a condition.
+    """
+    prefix, policies = f"arn:aws:s3:::{name}/", [one.policy for one in caller.policies]
+    statements = [one for policy in policies for one in policy.statements]
+    if bucket.policy is not None:
+        statements += [one for one in bucket.policy.statements if one.covers_principal(caller.principal_names)]
+    if bucket.needs_object_owner_and_acl(action) or not all(
+        _applies_to_all_keys_or_none(one, prefix) for one in statements if action in one.actions
+    ):
+        return None
+    return decide(caller, action, prefix + "key", {}, bucket)
+
+
+def _applies_to_all_keys_or_none(statement: Statement, arn_prefix: str) -> bool:
+    if statement.keys or statement.arns is not None:
+        return False
+    return not statement.resources.may_match_prefix(arn_prefix, None) or any(
+        one.endswith("*") and arn_prefix.startswith(one[:-1]) for one in statement.written_resources
+    )
 
 
 def _may_exclude_some_objects(statement: Statement, arn_prefix: str, facts: Context) -> bool:

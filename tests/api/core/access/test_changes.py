@@ -16,7 +16,7 @@ from api.core.access.sessions import Session
 from api.core.operations.commits import commit, maybe_commit, read
 from api.core.operations.names import is_possible_bucket_name
 from api.protocols.iam.protocol.authorization import IamAuthorizer, Resource
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.command_and_query import Command, Done
@@ -302,3 +302,34 @@ async def test_1000_buckets_and_1000_users_are_created_beside_uploads_with_one_c
     assert asked[GetSpace] == 0
     assert asked[GetIdentity] == 1000  # IAM reads its caller again for each request
     assert asked[GetBucketAccess] <= 64  # once, when the cached rules are older than the known changes
+
+
+async def test_a_reused_decision_records_what_a_new_one_does_while_the_rules_change() -> None:
+    async def outcome(process, principal, action, bucket):
+        call = Call(principal, trio.current_time() + 5, "t")
+        try:
+            await process.authorizer.require(action, bucket, "key", call, Context())
+            await read(meta, GetSpace(), call)
+        except TrilithError as error:
+            return error.code
+        return call.notes, call.admitted, call.owners, call.guest_in, call.authorization.subjects
+
+    reused = Counter[bool]()
+    for seed in range(3):
+        draw, meta = Random(seed), prepared()
+        process, plain = Process(meta), Process(meta)
+        plain.authorizer._allow_by_bucket_wide_decision = lambda *_: False
+        allow = process.authorizer._allow_by_bucket_wide_decision
+        process.authorizer._allow_by_bucket_wide_decision = lambda *given, allow=allow: (
+            reused.update([found := allow(*given)]) or found
+        )
+        for _ in range(150):
+            name, bucket = draw.choice(USERS), draw.choice(BUCKETS)
+            keys = [await one.keyring.find(f"AK{name}", deadline=trio.current_time() + 5) for one in (process, plain)]
+            principals = [ANONYMOUS if None in keys else key.principal for key in keys]
+            action = draw.choice(("s3:GetObject", "s3:PutObject"))
+            if draw.random() < 0.2:  # between authentication and authorization, and unknown to both processes
+                meta.state.do(random_change(draw))
+            found = await outcome(process, principals[0], action, bucket)
+            assert found == await outcome(plain, principals[1], action, bucket), seed
+    assert reused[True] > 100
