@@ -114,12 +114,13 @@ class Router:
         return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
     def _select_protocol(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
-        signed = is_signed(headers.get("authorization", ""), query)
+        authorization = headers.get("authorization", "")
+        signed = authorization[:3] == "AWS" or is_signed(authorization, query)
         if not signed and self.is_website_host(headers):
             return self._website
         if _LINK in query and not signed and method != "OPTIONS":
             return self.visits
-        if is_iam_or_sts_request(method, path, query, headers) and not self._is_bucket_host(headers):
+        if len(path) <= 1 and is_iam_or_sts_request(method, path, query, headers) and not self._is_bucket_host(headers):
             return self.iam
         if path == _TRANSACTIONS and not self._is_bucket_host(headers):
             return self.rest
@@ -129,7 +130,7 @@ class Router:
             return self.admin
         if signed or self._is_bucket_host(headers):
             return self.s3
-        scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
+        scheme = authorization.strip().partition(" ")[0].lower()
         return self.rest if scheme in _REST_AUTH_SCHEMES or _needs_auth_challenge(method, path, headers) else self.s3
 
 

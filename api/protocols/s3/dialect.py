@@ -13,6 +13,8 @@ from copy import replace
 from dataclasses import dataclass, field
 from functools import partial
 
+import msgspec
+
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call, sdk_invocation_id
 from api.core.access.policies.actions import action_for_operation
@@ -68,6 +70,9 @@ _VARY_ORIGIN = (("vary", "Origin"),)
 Without it, a cache would serve a response that lacks CORS headers to a page that needs them (Fetch, 'CORS protocol and
 HTTP caches'). It is sent whether or not the bucket has CORS rules, which saves reading the rules.
 """
+
+_EXTENSION_HEADERS = frozenset({SNOWBALL, FORCE_DELETE, REPLICA, ORIGINAL, QUIET, BATCH})
+"""The headers of MinIO and Trilith that change how an authorized request is handled."""
 
 _LEGACY_BUCKET_NAME = re.compile(r"[A-Za-z0-9._-]{3,255}")
 """Matches the bucket names that Amazon S3 allowed until 2018. For these, S3 returns NoSuchBucket instead of
@@ -193,31 +198,32 @@ class S3Dialect:
 
         `sender` is given if the request is already authenticated: for a PUT inside a batch, and for a share link.
         """
-        address = self._resolve_bucket_and_key(request)
+        parts = self._components
+        address = resolve_bucket_and_key(request.headers.get("host", ""), request.path, parts.domains)
         target, bucket = _target_kind(address), _decode_bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
             call = Call(ANONYMOUS, request.deadline, request.request_id)
             request.notes.operation = "Preflight"
-            return await self._components.cors.preflight(request, bucket, call)
+            return await parts.cors.preflight(request, bucket, call)
         if (
             request.method == "POST"
             and target == "bucket"
             and is_multipart_form(request.headers.get("content-type", ""))
         ):
             request.notes.operation = "PostObject"
-            return await self._components.posts.handle(request, bucket)
+            return await parts.posts.handle(request, bucket)
         if target == "bucket" and is_bucket_event_stream_request(request):
-            return await self._components.listening.handle(request, bucket)
+            return await parts.listening.handle(request, bucket)
         if sender is None:
-            sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
+            sender = await parts.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
         if "" in request.headers.values():
             request = replace(request, headers=without_empty_headers(request.headers, request.method))
         query = parse_query(request.query) if request.query else {}
-        raw_key, like_minio = address.key, self._components.like_minio
+        raw_key, like_minio = address.key, parts.like_minio
         if like_minio:
             request, query = normalize_minio_request(request, query, sender.signature)
-        if minio_keys := self._components.minio_keys:
+        if minio_keys := parts.minio_keys:
             if raw_key and raw_key[:1] == b"/":
                 raw_key = await resolve_key_in_path(minio_keys, request, bucket, raw_key)
             if copy_source.HEADER in request.headers:
@@ -225,9 +231,7 @@ class S3Dialect:
         operation = _resolve_operation(target, request, query)
         request.notes.operation = operation.name
         key = "" if raw_key is None else decode_key(raw_key)
-        facts = partial(
-            request_condition_keys, request, operation.name, query, sender.signature, self._components.now()
-        )
+        facts = partial(request_condition_keys, request, operation.name, query, sender.signature, parts.now())
         context, invocation = Context(request.client, facts), sdk_invocation_id(request.headers)
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
@@ -235,9 +239,7 @@ class S3Dialect:
         if "versionId" in query and REVISION in request.headers and _honours_revision_header(operation, request):
             query = {
                 **query,
-                "versionId": await self._components.originals.version_id_for_revision(
-                    bucket, key, query["versionId"], call
-                ),
+                "versionId": await parts.originals.version_id_for_revision(bucket, key, query["versionId"], call),
             }
         try:
             await self._authorize_operation(operation, query, bucket, key, call, context, request.headers)
@@ -246,32 +248,34 @@ class S3Dialect:
                 raise
             raise await self._add_region_to_error(error, bucket, call) from error
         if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
-            await check_expected_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
+            await check_expected_owner(parts.buckets, bucket, request.headers[EXPECTED_OWNER], call)
         check_request_supported(operation, request)
         if minio_keys and operation.name == "DeleteObject" and REPLICA not in request.headers:
             await minio_keys.require_safe_to_delete(bucket, key, call, is_folder=FORCE_DELETE in request.headers)
-        is_extended = SNOWBALL in request.headers or FORCE_DELETE in request.headers
-        handler = self._run_minio_extension if is_extended else self._components.handlers[operation.name]
+        handler = parts.handlers[operation.name]
         admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)
-        if REPLICA in request.headers:
-            await authorize_replicated_write(self._components.authorizer, admitted)
-        if ORIGINAL in request.headers or QUIET in request.headers:
-            await self._components.originals.authorize_and_record_headers(admitted)
-        if BATCH in request.headers:
-            return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
+        if not _EXTENSION_HEADERS.isdisjoint(headers := request.headers):
+            if SNOWBALL in headers or FORCE_DELETE in headers:
+                handler = self._run_minio_extension
+            if REPLICA in headers:
+                await authorize_replicated_write(parts.authorizer, admitted)
+            if ORIGINAL in headers or QUIET in headers:
+                await parts.originals.authorize_and_record_headers(admitted)
+            if BATCH in headers:
+                return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
         try:
             response = await handler(admitted)
         except Refused as error:
-            if key in VEEAM_KEYS and self._components.veeam and _is_signed_read_of_missing_key(admitted, error):
-                return await self._components.veeam(admitted)
+            if key in VEEAM_KEYS and parts.veeam and _is_signed_read_of_missing_key(admitted, error):
+                return await parts.veeam(admitted)
             if error.code == "NoSuchUpload" and maybe_parse_upload_id(query.get("uploadId", "")) is None:
-                await self._components.buckets.find(bucket, call)  # NoSuchBucket takes precedence
+                await parts.buckets.find(bucket, call)  # NoSuchBucket takes precedence
             if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
-                await self._components.authorizer.hide_missing_object(error, bucket, key, call, context)
+                await parts.authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
         if not call.authorization.confirmed:
             # This metadata read is made only to confirm that the cached access rules were current.
-            await self._components.buckets.count_writable_disks(call)
+            await parts.buckets.count_writable_disks(call)
         return response
 
     async def _run_minio_extension(self, request: S3Request) -> Response:
@@ -306,7 +310,8 @@ class S3Dialect:
             return
         action = action_for_operation(operation.name, version="versionId" in query)
         version, upload = (
-            (_requested_version(query), maybe_parse_upload_id(query.get("uploadId", ""))) if query else (None, None)
+            _requested_version(query) if "versionId" in query else None,
+            maybe_parse_upload_id(query["uploadId"]) if "uploadId" in query else None,
         )
         await authorizer.require(action, bucket, key, call, context, version, upload=upload)
         if operation.name == "GetObjectAttributes":  # also needs the permission for GetObject
@@ -338,7 +343,7 @@ class S3Dialect:
 
     def _add_request_ids(self, response: Response, request_id: str) -> Response:
         ids = (("x-amz-request-id", request_id), ("x-amz-id-2", self._components.host_id))
-        return response.with_headers(ids)
+        return msgspec.structs.replace(response, headers=response.headers + ids)
 
 
 def _decode_bucket_name(raw: bytes) -> str:
@@ -377,11 +382,11 @@ def _resolve_operation(target: Target, request: Request, query: Mapping[str, str
     return found
 
 
-def _without_conditional_parameters(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+def _without_conditional_parameters(query: Mapping[str, str], headers: Mapping[str, str]) -> Mapping[str, str]:
     """Return the query without the conditional parameters (such as `if-match`) that have already been copied to the
     headers."""
     hoisted = headers.keys() & CONDITION_HEADERS
-    return {name: value for name, value in query.items() if name.lower() not in hoisted}
+    return {name: value for name, value in query.items() if name.lower() not in hoisted} if hoisted else query
 
 
 def _honours_revision_header(operation: Operation, request: Request) -> bool:
@@ -395,9 +400,8 @@ def _honours_revision_header(operation: Operation, request: Request) -> bool:
 
 
 def _requested_version(query: Mapping[str, str]) -> VersionSelector | None:
-    """Return the version that `versionId` selects, or None if it is absent or invalid. The handler refuses an invalid
-    id later."""
+    """Return the version that `versionId` selects, or None if it is invalid. The handler refuses that later."""
     try:
-        return parse_version(query["versionId"]) if "versionId" in query else None
+        return parse_version(query["versionId"])
     except Refused:
         return None

@@ -8,6 +8,7 @@ anonymous.
 import time
 from collections.abc import Callable, Mapping
 from copy import replace
+from functools import partial
 from typing import Protocol
 
 from api.core.access.keyring import CachedKey
@@ -137,7 +138,7 @@ class SignatureAuthentication:
         known, verified = await authenticate_access_key(
             self._keys,
             claim,
-            lambda secret: verify(claim, signed_request or request, secret, self._now(), virtual_bucket=bucket),
+            partial(verify, claim, signed_request or request, now=self._now(), virtual_bucket=bucket),
             request,
         )
         body = open_body(request, verified.payload, verified.chunk_key)

@@ -9,6 +9,7 @@ as the request itself, so no signature is valid for two different requests.
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from operator import itemgetter
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -19,6 +20,10 @@ SIGNATURE_PARAMETER = b"X-Amz-Signature"
 
 _SPACES = re.compile(r"[ \t]+")
 _PLAIN_PATH = re.compile(rb"[A-Za-z0-9/_.~-]+")
+_UNRESERVED = rb"[A-Za-z0-9_.~-]"
+_ESCAPE = rb"%(?!2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E)[0-9A-F]{2}"  # of any byte that is not unreserved
+_PARAMETER = rb"%b++(?:=(?:%b++|%b)*+)?" % (_UNRESERVED, _UNRESERVED, _ESCAPE)
+_CANONICALLY_ENCODED_QUERY = re.compile(rb"%b(?:&%b)*+" % (_PARAMETER, _PARAMETER))
 _VISIBLE = bytes(range(0x21, 0x7F))
 
 
@@ -33,6 +38,11 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
     """Return the encodings of a query that a client may have signed, starting with the one that AWS documents."""
     if not query:
         return ("",)
+    if _CANONICALLY_ENCODED_QUERY.fullmatch(query):  # as all SDKs send it, so that only its order may change
+        values = dict([item.partition("=")[::2] for item in query.decode().split("&")])
+        if len(values) == query.count(b"&") + 1:
+            values.pop(SIGNATURE_PARAMETER.decode(), None)
+            return (_join_parameters(sorted(values.items())),)
     items = [item.partition(b"=") for item in query.split(b"&") if item]
     covered = [(name, value) for name, _, value in items if _decode_query_component(name) != SIGNATURE_PARAMETER]
     pairs = [(_canonicalize_query_component(name), _canonicalize_query_component(value)) for name, value in covered]
@@ -48,21 +58,29 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
     """Return the signed headers in canonical form, one per line. A missing header is left out, so that the signature
     cannot match."""
-    text = "".join([f"{name}:{headers[name]}\n" for name in signed if name in headers])
+    names = tuple(signed)
+    try:
+        text = _header_lines_template(names) % tuple(map(headers.__getitem__, names))
+    except KeyError:
+        return canonical_headers(headers, [name for name in names if name in headers])
     if " " not in text and "\t" not in text:
         return text
-    return "".join([f"{name}:{normalize_whitespace(headers[name])}\n" for name in signed if name in headers])
+    return _header_lines_template(names) % tuple([normalize_whitespace(headers[name]) for name in names])
+
+
+@lru_cache(maxsize=32)  # a client signs the same headers in most requests
+def _header_lines_template(names: tuple[str, ...]) -> str:
+    return "".join([f"{name.replace('%', '%%')}:%s\n" for name in names])
 
 
 def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> list[str]:
     """Return all canonical forms of a request. The signature must match one of them."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    # No character needs percent-encoding, so the request has only one canonical form.
-    if not request.query and _PLAIN_PATH.fullmatch(request.path):
-        return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
-    queries = canonical_queries(request.query)
-    return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
+    # If no character needs percent-encoding, the path has only one canonical form.
+    paths = (request.path.decode(),) if _PLAIN_PATH.fullmatch(request.path) else canonical_paths(request.path)
+    queries = canonical_queries(request.query) if request.query else ("",)
+    return [f"{request.method}\n{path}\n{query}\n{end}" for path in paths for query in queries]
 
 
 def normalize_whitespace(value: str) -> str:
@@ -79,7 +97,7 @@ def path_or_query_as_sent(raw: bytes) -> str:
 
 
 def _join_parameters(pairs: list[tuple[str, str]]) -> str:
-    return "&".join([f"{name}={value}" for name, value in pairs])
+    return "&".join(map("=".join, pairs))
 
 
 def _canonical_and_sent_forms(encoded: str, sent: str) -> tuple[str, ...]:

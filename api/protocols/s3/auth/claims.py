@@ -4,6 +4,8 @@ session token of temporary credentials."""
 from dataclasses import field
 from typing import Final
 
+import msgspec
+
 from api.protocols.s3.auth.payload import Payload
 from api.protocols.s3.auth.signing_key import Scope
 from api.protocols.s3.protocol.request import Signature
@@ -13,8 +15,7 @@ IN_QUERY: Final = "REST-QUERY-STRING"
 _IN_HEADER: Final = "REST-HEADER"
 
 
-@record
-class ClaimV4:
+class ClaimV4(msgspec.Struct, frozen=True):
     """A parsed, unverified Signature Version 4.
 
     `timestamp` is the request time as the client signed it, and `signed_at` is the same time in Unix seconds.
@@ -31,8 +32,11 @@ class ClaimV4:
     payload_hash: str
     payload: Payload
     expires_s: int | None = None
-    token: str = field(default="", repr=False)
+    token: str = ""
     covers_md5: bool = False
+
+    def __repr__(self) -> str:
+        return f"ClaimV4({self.access_key!r}, {self.scope!r})"  # the token is a secret
 
 
 @record

@@ -13,8 +13,9 @@ omitted one of them.
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from functools import lru_cache
+from typing import cast
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -36,7 +37,6 @@ from api.protocols.s3.auth.signing_key import (
     SigningKeyCache,
     check_clock_skew,
     check_scope_date,
-    compute_signature,
     derive_signing_key,
     format_timestamp,
     missing_date_error,
@@ -46,7 +46,7 @@ from api.protocols.s3.auth.signing_key import (
     parse_timestamp,
     session_token,
     signature_mismatch_error,
-    signatures_equal,
+    signs_any,
     string_to_sign,
     unsupported_mechanism_error,
 )
@@ -119,7 +119,7 @@ def parse(
         token = session_token(parameters, request.headers)
     else:
         return None
-    return replace(claim, token=token) if token else claim
+    return cast("Claim", replace(claim, token=token)) if token else claim
 
 
 def verify(
@@ -133,7 +133,19 @@ def verify(
     if isinstance(claim, ClaimV2):
         signature_v2.verify(claim, request, secret, now, virtual_bucket)
         return VerifiedSignature(claim.access_key, claim.payload, None)
-    key, chunk_key = _verify_v4_signature(claim, request, secret, now), None
+    if claim.expires_s is None:
+        check_clock_skew(claim.signed_at, claim.timestamp, now)
+    else:
+        check_presigned_url_lifetime(claim.signed_at, claim.expires_s, now)
+    if names := _unsigned_headers(claim.signed_headers, *request.headers):
+        _check_unsigned_headers(claim, request.headers, names)
+    cached, chunk_key = _keys.cached(secret, claim.scope), None
+    key = cached or derive_signing_key(secret, claim.scope)
+    canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
+    if not signs_any(claim.signature, key, claim.timestamp, claim.scope, canonicals):
+        _verify_request_before_proxy(claim, request, key, canonicals[0])
+    elif cached is None:
+        _keys.store(secret, claim.scope, key)
     if isinstance(claim.payload, ChunkedPayload) and claim.payload.signed:
         chunk_key = ChunkSigningKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
     return VerifiedSignature(claim.access_key, claim.payload, chunk_key)
@@ -195,33 +207,16 @@ def _missing_components_error() -> Refused:
     return Refused(_CODE, message)
 
 
-def _verify_v4_signature(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
-    """Verify a Signature Version 4, and return the signing key."""
-    if claim.expires_s is None:
-        check_clock_skew(claim.signed_at, claim.timestamp, now)
-    else:
-        check_presigned_url_lifetime(claim.signed_at, claim.expires_s, now)
-    if names := _unsigned_headers(claim.signed_headers, *request.headers):
-        _check_unsigned_headers(claim, request.headers, names)
-    cached = _keys.cached(secret, claim.scope)
-    key = cached or derive_signing_key(secret, claim.scope)
-    canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
-    for canonical in canonicals:
-        if signatures_equal(
-            claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))
-        ):
-            if cached is None:
-                _keys.store(secret, claim.scope, key)
-            return key
+def _verify_request_before_proxy(claim: ClaimV4, request: Request, key: bytes, canonical: str) -> None:
+    """Check whether the signature fits the request as it was before a proxy changed it. Raises Refused
+    (SignatureDoesNotMatch) if not; the error shows `canonical`."""
     for previous in possible_requests_before_proxy(request, claim.signed_headers):
-        for canonical in canonical_requests(previous, claim.signed_headers, claim.payload_hash):
-            if signatures_equal(
-                claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))
-            ):
-                return key
+        forms = canonical_requests(previous, claim.signed_headers, claim.payload_hash)
+        if signs_any(claim.signature, key, claim.timestamp, claim.scope, forms):
+            return
     hint = proxy_hint_for_signature_error(request, claim.signed_headers)
-    to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
-    raise signature_mismatch_error(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
+    to_sign = string_to_sign(claim.timestamp, claim.scope, canonical)
+    raise signature_mismatch_error(claim.access_key, claim.signature, to_sign, canonical, hint)
 
 
 @lru_cache(maxsize=32)

@@ -33,7 +33,7 @@ algorithm."""
 
 EMPTY_SHA256 = new_sha256().hexdigest()
 
-_TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+_TIMESTAMP = re.compile(r"[0-9]{8}T(?!24)[0-9]{6}Z")
 _DATE = re.compile(r"[0-9]{8}")
 _ZONE = re.compile(r"(?:([+-])([01][0-9]|2[0-3])([0-5][0-9])|UTC)$")
 _SIGNED_HEADERS = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+(;[a-z0-9!#$%&'*+.^_`|~-]+)*")
@@ -84,18 +84,14 @@ class SigningKeyCache:
 
     def cached(self, secret: str, scope: Scope) -> bytes | None:
         """Return the cached signing key for a secret and scope, or None."""
-        return self._keys.get(_cache_key(secret, scope))
+        return self._keys.get((hashlib.blake2s(secret.encode()).digest(), scope))
 
     def store(self, secret: str, scope: Scope, key: bytes) -> None:
         """Cache a signing key, and evict the oldest cached key if the cache is full."""
-        self._keys[_cache_key(secret, scope)] = key
+        # The secret is hashed, so that the cache does not retain the secret of a deleted access key.
+        self._keys[hashlib.blake2s(secret.encode()).digest(), scope] = key
         if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
-
-
-def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
-    # The secret is hashed, so that the cache does not retain the secret of a deleted access key.
-    return hashlib.blake2s(secret.encode()).digest(), scope
 
 
 def compute_signature(key: bytes, string_to_sign: str) -> str:
@@ -123,6 +119,15 @@ def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
     digest = new_sha256()
     digest.update(canonical_request.encode())
     return f"{ALGORITHM}\n{timestamp}\n{_scope_text(scope)}\n{digest.hexdigest()}"
+
+
+def signs_any(provided: str, key: bytes, timestamp: str, scope: Scope, canonical_requests: list[str]) -> bool:
+    """Return whether `provided` is the signature of one of the canonical requests. Compares in constant time."""
+    for canonical in canonical_requests:
+        computed = compute_signature(key, string_to_sign(timestamp, scope, canonical))
+        if provided.isascii() and hmac.compare_digest(provided, computed):
+            return True
+    return False
 
 
 def signatures_equal(provided: str, computed: str) -> bool:
@@ -223,7 +228,7 @@ def parse_timestamp(text: str) -> float | None:
     if not _TIMESTAMP.fullmatch(text):
         return None
     try:
-        return datetime.strptime(text, "%Y%m%dT%H%M%S%z").timestamp()
+        return datetime.fromisoformat(text).timestamp()
     except ValueError:
         return None
 

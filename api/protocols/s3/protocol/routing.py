@@ -11,6 +11,7 @@ headers that are repeated in the query, and, on reads, anything that does not lo
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -18,11 +19,6 @@ from api.protocols.s3.protocol.operations import OPERATIONS
 _CANDIDATES: dict[tuple[str, str], list[Operation]] = {}
 for _operation in sorted(OPERATIONS, key=lambda operation: -operation.specificity):
     _CANDIDATES.setdefault((_operation.target, _operation.method), []).append(_operation)
-
-_WITHOUT_QUERY = {
-    target_and_method: [operation for operation in candidates if not operation.query and not operation.values]
-    for target_and_method, candidates in _CANDIDATES.items()
-}
 
 
 def _subresource_parameters(*, served: bool) -> frozenset[str]:
@@ -42,6 +38,7 @@ _UNIMPLEMENTED_SUBRESOURCES = (_subresource_parameters(served=False) - _IMPLEMEN
 `api.protocols.s3.buckets.listening` serves it only for a GET of a bucket."""
 
 _PARAMETERS = frozenset(name for operation in OPERATIONS for name in operation.parameters)
+_ROUTING_PARAMETERS = frozenset(name for one in OPERATIONS for name in (*one.query, *dict(one.values)))
 
 REPEATED_HEADERS = frozenset(
     {
@@ -84,17 +81,23 @@ _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 def route(target: Target, method: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation | None:
     """Return the operation that matches a request, or None. Even with a match, the request may be a newer S3 operation;
     see `find_unknown_parameter`."""
-    for operation in (_CANDIDATES if query else _WITHOUT_QUERY).get((target, method), ()):
-        if not query and not operation.headers:
-            return operation
-        if (
-            all(name in query for name in operation.query)
-            and all(name in headers for name in operation.headers)
-            and all(query.get(name) == value for name, value in operation.values)
+    for operation, is_ambiguous in _operations_with_parameters(target, method, _ROUTING_PARAMETERS.intersection(query)):
+        if (not operation.headers or all(name in headers for name in operation.headers)) and (
+            not operation.values or all(query[name] == value for name, value in operation.values)
         ):
-            other = any(name in _IMPLEMENTED_SUBRESOURCES for name in query if not _has_parameter(operation, name))
-            return None if other else operation
+            return None if is_ambiguous else operation
     return None
+
+
+@lru_cache(maxsize=256)
+def _operations_with_parameters(target: Target, method: str, names: frozenset[str]) -> list[tuple[Operation, bool]]:
+    """Return the operations whose required parameters are all in `names`, the most specific one first. Each comes with
+    whether `names` also selects another operation."""
+    return [
+        (operation, any(name in _IMPLEMENTED_SUBRESOURCES for name in names if not _has_parameter(operation, name)))
+        for operation in _CANDIDATES.get((target, method), ())
+        if names.issuperset(operation.query) and names.issuperset(dict(operation.values))
+    ]
 
 
 def find_unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> str | None:
@@ -139,7 +142,7 @@ def allowed_methods(target: Target) -> list[str]:
 
 
 def _has_parameter(operation: Operation, name: str) -> bool:
-    return name in operation.query or name in operation.parameters or any(name == each for each, _ in operation.values)
+    return name in operation.query or name in operation.parameters or name in dict(operation.values)
 
 
 def _is_parameter_ignored(name: str) -> bool:

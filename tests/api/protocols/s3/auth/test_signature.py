@@ -2,9 +2,13 @@
 
 import hashlib
 from copy import replace
+from urllib.parse import quote
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from api.protocols.s3.auth.canonical_request import canonical_queries
 from api.protocols.s3.auth.claims import ClaimV4
 from api.protocols.s3.auth.payload import ChunkedPayload, HashedPayload, UnsignedPayload
 from api.protocols.s3.auth.signature import parse
@@ -300,3 +304,18 @@ def test_the_cache_evicts_the_oldest_key() -> None:
     assert keys.cached(SECRET, scopes[1]) == b"known"
     assert keys.cached(SECRET, scopes[0]) is None
     assert keys.cached("other", scopes[1]) is None
+
+
+QUERY_PIECES = st.sampled_from([b"a", b"b", b"-", b"=", b"&", b"+", b"%", b"X-Amz-Signature", b"%2f"]) | st.builds(
+    b"%%%02X".__mod__, st.integers(0, 255)
+)
+
+
+@given(st.lists(QUERY_PIECES, min_size=1, max_size=8).map(b"".join))
+def test_a_query_that_needs_no_encoding_has_the_canonical_forms_of_any_other(query: bytes) -> None:
+    assert canonical_queries(query) == canonical_queries(query + b"&")  # an empty item is ignored, but is not canonical
+
+
+def test_only_the_escapes_of_reserved_bytes_stay_in_a_canonical_query() -> None:
+    for byte in range(256):
+        assert canonical_queries(b"a=%%%02X" % byte)[0] == f"a={quote(bytes([byte]), safe='')}"
