@@ -7,7 +7,9 @@ fcntl(2), and MADV_COLLAPSE in madvise(2).
 import ctypes
 import mmap
 import os
+import platform
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
@@ -80,6 +82,10 @@ def memory_barrier() -> None:
         pass
     with lock:
         pass
+
+
+read_barrier: Callable[[], object] = int if platform.machine() == "x86_64" else memory_barrier
+"""Keeps this thread's earlier reads before its later reads. x86-64 always does, so `int` stands for doing nothing."""
 
 
 def create_memory_file() -> int:

@@ -15,10 +15,10 @@ its queries to the leader instead. The leader answers them from its own database
 notice.
 
 Shared memory has no lock. A checksum rejects a notice that is read while it is written, and each of these orders has a
-`memory_barrier`:
+memory barrier:
 
 * The member commits to its database, then writes the notice, and then sends messages.
-* A reader copies the notices, then checks its connections and reads the database, and then checks them again.
+* A reader copies the notices, then reads the database, and then checks its connections.
 
 A read arrives through a socket, so the kernel's locks order its arrival before the copy of the notices.
 """

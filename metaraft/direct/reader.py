@@ -36,7 +36,7 @@ from cluster.limits import DRIVE_WAIT_S
 from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
-from cluster.rpc.shared_memory import map_passed_file, memory_barrier
+from cluster.rpc.shared_memory import map_passed_file, read_barrier
 from metaraft.direct.confirmation import LeaderCheckRound, LeaderConfirmation, LocalMember
 from metaraft.direct.notices import (
     NOT_OFFERED,
@@ -140,7 +140,7 @@ class DirectReader:
         kind = type(query)
         if kind not in self.queries:
             return None
-        members, notices = self._local_raft_states()
+        members, notices = self._local_raft_states(is_checked_later=kind is GetObject)
         majority = quorum_size_if_readable(*notices)
         self._needs_notices = majority > len(members)
         if type(query) is GetObject and not majority:
@@ -229,6 +229,8 @@ class DirectReader:
             try:
                 found = readers.read_nowait(read, *arguments)
             except MayBlock:
+                if self._connections.poll(0):  # after the wait, a member that has exited may already be unregistered
+                    return None
                 if trio.current_time() < self._threads_from or (notice.stalled_s and self.can_bypass_stalled_leader()):
                     return None
                 with trio.fail_after(WAIT_S_MAX):
@@ -244,9 +246,9 @@ class DirectReader:
             return None
         except (lmdb.Error, Corrupt, _Fenced, AssertionError, *UNDECODABLE):
             return None
-        # Discard the result if the member has exited: its next process has a new LMDB lock table, so it may have
-        # overwritten the pages that were being read.
-        memory_barrier()
+        # Discard the result if a member has exited. Its notice is void, and its next process has a new LMDB lock table,
+        # so it may have overwritten the pages that were being read.
+        read_barrier()
         return None if self._connections.poll(0) else found
 
     def _get_object(self, rows: VerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
@@ -316,12 +318,18 @@ class DirectReader:
             self._skipped_until[channel.peer] = trio.current_time() + SLOW_PATH_BACKOFF_S
             return b""
 
-    def _local_raft_states(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
+    def _local_raft_states(
+        self, *, is_checked_later: bool = False
+    ) -> tuple[Sequence[LocalMember], list[Notice | None]]:
         """Return the members on this host and their published Raft states, or nothing if the process of any of them has
-        exited."""
+        exited.
+
+        With `is_checked_later`, the caller must pass the states to `_read_local_database` without waiting, or not
+        rely on them. That method checks for exits too, and one system call is enough.
+        """
         notices = [decode_notice(member.notice[:]) for member in self._members]
-        memory_barrier()  # the connections and the database must not be older than the notices
-        return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
+        read_barrier()  # the connections and the database must not be older than the notices
+        return (tuple(self._members), notices) if is_checked_later or not self._connections.poll(0) else ((), [])
 
     async def follow(self, channel: Channel) -> None:
         """Until cancelled, use the member behind a channel for direct reads, which query a database file instead of

@@ -396,12 +396,12 @@ class MetaClient:
             await self.wait_for_upgrade(deadline=deadline)
         if self._direct is not None:
             leader = self._channels.get(self._cluster_view.leader or 0)
-            known = self.access_revision
+            known = self._cluster_view.access_changes.revision
             prepared, self._expected_read = self._expected_read == (trace_id, known), None
             found = await self._direct.read(query, space, known, leader, prepared=prepared)
             try:
                 if found is not None:
-                    return cast(A, self._cluster_view.accept_query_result(*found))
+                    return self._cluster_view.accept_query_result(*found)  # type: ignore[return-value]  # saves `cast`
             except TrilithError as error:
                 if error.code not in _CONFIRMED_BY_LEADER:
                     raise

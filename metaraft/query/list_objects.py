@@ -102,13 +102,13 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     while (row := rows.first(position, span.stop)) is not None:
         key = row[0][VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
         head = decode_version_head(row[1])
-        full = len(objects) + len(prefixes) == limit or bytes_left <= 0
-        if rows_read == rows_max or (full and not head.is_delete_marker):
+        full, is_marker = len(objects) + len(prefixes) == limit or bytes_left <= 0, head.is_delete_marker
+        if rows_read == rows_max or (full and not is_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
         rows_read += 1
         group = common_prefix_of_key(key, prefix, delimiter) if delimiter else None
-        position = row_key_after_object(base, key)
-        if head.is_delete_marker:
+        position = prefix_range_end(base + group) if group and not is_marker else row_key_after_object(base, key)
+        if is_marker:
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
             next_after = key.decode()
@@ -118,7 +118,6 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
         else:
             next_after = group.decode()
             prefixes.append(next_after)
-            position = prefix_range_end(base + group)
     return ObjectsFound(tuple(objects), tuple(prefixes), None, bucket)
 
 

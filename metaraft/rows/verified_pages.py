@@ -49,7 +49,7 @@ class VerifiedTree(Tree):
         super().__init__(env)
         self.checksums = checksums
         self.verified_branches: dict[int, VerifiedBranch] = {}
-        self._last_read = Commit(-1, (0, 0, 0), checksums.entries)
+        self._last_read = VerifiedPages(self, Commit(-1, (0, 0, 0), checksums.entries), may_be_cold=False)
 
     def begin(self, *, may_be_cold: bool = False) -> tuple[lmdb.Transaction[memoryview], VerifiedPages]:
         """Begin a read transaction, and return it together with its pages. Pass `may_be_cold` outside the event loop.
@@ -60,8 +60,8 @@ class VerifiedTree(Tree):
         tried = None
         while True:
             txn = self.env.begin(buffers=True)
-            if (transaction := txn.id()) == (commit := self._last_read).transaction and not may_be_cold:
-                return txn, VerifiedPages(self, commit, may_be_cold)
+            if (transaction := txn.id()) == (pages := self._last_read).commit.transaction and not may_be_cold:
+                return txn, pages
             while self.checksums.is_updating and self.checksums.transaction < transaction:
                 time.sleep(_UPDATE_POLL_S)
             try:
@@ -73,9 +73,10 @@ class VerifiedTree(Tree):
                     raise
                 tried = transaction
             else:
+                pages = VerifiedPages(self, commit, may_be_cold)
                 if not may_be_cold:
-                    self._last_read = commit
-                return txn, VerifiedPages(self, commit, may_be_cold)
+                    self._last_read = pages
+                return txn, pages
 
     def verify_header(self, transaction: int) -> Commit:
         """Return what a transaction has committed. Raises Corrupt (StoreRot) if the file does not have that

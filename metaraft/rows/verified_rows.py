@@ -118,7 +118,8 @@ class VerifyingReader:
         return page, words[first:end], high
 
     def _read_long_value(self, first_page: bytes, size: int) -> bytes:
-        return self.pages.tree.node_value((int.from_bytes(first_page, sys.byteorder), size), self.pages.read_page)
+        numbers = self.pages.tree.pages_of_value(int.from_bytes(first_page, sys.byteorder), size)
+        return b"".join(map(self.pages.read_page, numbers))[_NODE_OFFSET : _NODE_OFFSET + size]
 
 
 def _wrong_pointer_error() -> Corrupt:
