@@ -116,7 +116,7 @@ class Transfers:
         """Handle PUT_SMALL by adding the chunk to a group of puts. Raises WouldBlock if no thread is free."""
         name, body = self._decode_small_put(request)
         self._check_transfer_admission()
-        on_end = partial(self._finish_put_and_reply, reply, 0)
+        on_end = partial(self._finish_put_and_reply, reply, 0, name)
         self._small.put_nowait(
             UnverifiedChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
         )
@@ -144,17 +144,20 @@ class Transfers:
         data = memoryview(map_passed_file(request.file, size, body.offset))
         chunk, on_end = (
             UnverifiedChunk(name, data, body.hashes, body.cached, body.data),
-            partial(self._finish_put_and_reply, reply, size),
+            partial(self._finish_put_and_reply, reply, size, None),
         )
         self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
         self._mappable_bytes -= size
         self.count += 1
 
-    def _finish_put_and_reply(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
+    def _finish_put_and_reply(
+        self, reply: Reply, mapped_bytes: int, to_locate: ChunkName | None, error: TrilithError | None
+    ) -> None:
         self._mappable_bytes += mapped_bytes
         self._record_transfer_finished()
         if error is None:
-            reply.ok(b"")
+            place = None if to_locate is None else self._store.packs.location_of(to_locate)
+            reply.ok(b"" if place is None else _encode(place))
         else:
             reply.error(error)
 

@@ -1,7 +1,7 @@
 """Reads the chunks of a daemon on this host directly from the page cache, without calling the daemon.
 
-The path of a chunk file is derived from the chunk id. The location of a packed chunk is known once the daemon has sent
-that chunk.
+The path of a chunk file is derived from the chunk id. The location of a packed chunk is known once the daemon has
+stored or sent that chunk for this process.
 
 Rules:
 * Nothing here waits for a drive. The file's name, its header and its blocks must all be in the kernel's caches.
@@ -13,20 +13,23 @@ Rules:
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
+
 from chunkd.protocol.chunk_format import (
     DATA_OFFSET,
-    block_count,
     chunk_mismatch_reason,
     covering_block_range,
     decode_header,
     first_corrupt_block,
 )
-from chunkd.protocol.fingerprints import fingerprints_of
 from chunkd.protocol.hash_lists import HashListCache
+from chunkd.protocol.messages import CALL_BYTES_MAX, Place
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES
 from cluster.volumes import serves_cached_reads_without_io
+
+_decode_place = msgspec.msgpack.Decoder(Place).decode
 
 
 def folder_for_cached_reads(folder: Path) -> bytes:
@@ -60,50 +63,41 @@ class CachedFiles:
         An encrypted chunk is always verified by its BLAKE3 hashes, never by the faster XXH3 fingerprints, because only
         the hashes protect it against forgery.
         """
+        location = self._hash_lists.location_of(chunk_id)  # a location is cached only together with the hash list
         try:
-            fd = self._open_chunk_file(space, chunk_id)
+            fd = self._disk.open_nowait(location[0]) if location else self._open_chunk_file(space, chunk_id)
             try:
                 chunk_bytes, hashes = self._hash_lists.get(chunk_id) or self._read_header(fd, chunk_id)
                 start, stop = covering_block_range(offset, length, chunk_bytes)
-                blocks = buffer[: stop - start]
-                if offset + length > stop or self._disk.read_nowait(fd, blocks, DATA_OFFSET + start) < len(blocks):
+                blocks, data_offset = buffer[: stop - start], location[1] if location else DATA_OFFSET
+                if offset + length > stop or self._disk.read_nowait(fd, blocks, data_offset + start) < len(blocks):
                     return None
             finally:
                 self._disk.close(fd)
         except OSError, Corrupt:
             return None
-        first, known = start // BLOCK_BYTES, self._hash_lists.fingerprints
-        found = None if is_encrypted else fingerprints_of(blocks)
-        if found != known.get(chunk_id, first, first + block_count(len(blocks))):
-            if first_corrupt_block(blocks, hashes, first) is not None:
-                return None
-            if found is not None:
-                known.add(chunk_id, chunk_bytes, first, found)
-        return blocks[offset - start : offset - start + length]
+        if is_encrypted:
+            wrong = first_corrupt_block(blocks, hashes, start // BLOCK_BYTES)
+        else:
+            known = self._hash_lists.fingerprints
+            wrong = known.first_corrupt_block(chunk_id, chunk_bytes, blocks, hashes, start // BLOCK_BYTES)
+        return blocks[offset - start : offset - start + length] if wrong is None else None
 
-    def read_packed_chunk(self, chunk_id: bytes, offset: int, length: int) -> memoryview | None:
-        """Read and verify a range of a chunk that is stored in a pack file. Return None on a cache miss."""
-        location, known = self._hash_lists.location_of(chunk_id), self._hash_lists.get(chunk_id)
-        if location is None or known is None or offset + length > known[0]:
-            return None
-        start, stop = covering_block_range(offset, length, known[0])
-        blocks = memoryview(bytearray(stop - start))
-        try:
-            fd = self._disk.open_nowait(location[0])
-            try:
-                size = self._disk.read_nowait(fd, blocks, location[1] + start)
-            finally:
-                self._disk.close(fd)
-        except OSError:
-            return None
-        if size < len(blocks) or first_corrupt_block(blocks, known[1], start // BLOCK_BYTES) is not None:
-            return None
-        return blocks[offset - start : offset - start + length]
+    def may_have(self, chunk_id: bytes, chunk_bytes: int) -> bool:
+        """Return whether `read` may succeed. A small chunk is in a pack, so its location must be known."""
+        return chunk_bytes > CALL_BYTES_MAX or self._hash_lists.location_of(chunk_id) is not None
 
     def record_pack_location(self, chunk_id: bytes, number: int, salt: bytes, offset: int) -> None:
         """Remember where a packed chunk is stored, as reported in the `place` field of a `SmallGetResponse`."""
         path = b"%b/packs/%08x-%b.pack" % (self._folder, number, salt.hex().encode())
         self._hash_lists.record_location(chunk_id, (path, offset))
+
+    def record_encoded_pack_location(self, chunk_id: bytes, response: bytes) -> None:
+        """Remember the `Place` in the response to a `SmallPutRequest`. An invalid response is ignored."""
+        try:
+            self.record_pack_location(chunk_id, *_decode_place(response))
+        except msgspec.MsgspecError:
+            return
 
     def is_cached(self, space: int, chunk_id: bytes, offset: int) -> bool:
         """Return whether the chunk's byte at `offset` is in the page cache."""

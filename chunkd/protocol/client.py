@@ -7,6 +7,7 @@ unknown outcome is raised as Unavailable.
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 
 import msgspec
 import trio
@@ -282,6 +283,8 @@ class ChunkClient:
                 on_end(response.error)
             else:
                 self._hash_lists.add(chunk_id, length, hashes)
+                if self.cached_files is not None and (place := response.unwrap()):
+                    self.cached_files.record_encoded_pack_location(chunk_id, place)
                 on_end(None)
 
         try:
@@ -349,12 +352,14 @@ class ChunkClient:
         buffer: memoryview | None = None,
         background: bool = False,
         on_bytes: OnBytes | None = None,
+        by_fingerprints: bool = False,
     ) -> AsyncGenerator[VerifiedPieces]:
         """Read a range of a chunk, and yield an iterator over its verified pieces (see `VerifiedPieces`).
 
         If a `buffer` of at least one block is given, the pieces are stored in it, so the last piece stays valid after
         the context exits. The context may be exited at any point. `on_bytes` counts the bytes of a transfer before they
-        are verified.
+        are verified. With `by_fingerprints`, a transfer uses and records the fingerprints of its blocks, so that only
+        the first read of a block hashes it; an encrypted chunk must not be read that way.
 
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed) and
         Unavailable.
@@ -370,7 +375,7 @@ class ChunkClient:
             )
             return
         async with self._open_range(
-            chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes
+            chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes, by_fingerprints
         ) as pieces:
             yield pieces
 
@@ -381,8 +386,6 @@ class ChunkClient:
 
         Raises the same errors as `get`.
         """
-        if self.cached_files is not None and (piece := self.cached_files.read_packed_chunk(chunk_id, offset, length)):
-            return piece
         if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
             return None
         data, start, hashes = blocks
@@ -492,6 +495,7 @@ class ChunkClient:
         own: memoryview | None,
         background: bool,
         on_bytes: OnBytes | None,
+        by_fingerprints: bool,
     ) -> AsyncGenerator[VerifiedPieces]:
         async with AsyncExitStack() as transfer:
 
@@ -524,7 +528,12 @@ class ChunkClient:
                 with (
                     self._borrow_buffer(end - start) if own is None else nullcontext(truncate_to_blocks(own)) as buffer
                 ):
-                    pieces = VerifiedPieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
+                    verify = (
+                        partial(self._hash_lists.fingerprints.first_corrupt_block, chunk_id, chunk_length)
+                        if by_fingerprints
+                        else None
+                    )
+                    pieces = VerifiedPieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end, verify)
                     try:
                         yield pieces
                     finally:

@@ -12,7 +12,7 @@ from collections.abc import Buffer
 
 from xxhash import xxh3_128_digest
 
-from chunkd.protocol.chunk_format import block_count
+from chunkd.protocol.chunk_format import block_count, first_corrupt_block
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
 
@@ -32,6 +32,8 @@ _SEED = secrets.randbits(64)
 def fingerprints_of(data: Buffer) -> bytes:
     """Return the concatenated fingerprints (fast XXH3 checksums) of the blocks in `data`."""
     view = memoryview(data)
+    if 0 < len(view) <= BLOCK_BYTES:
+        return xxh3_128_digest(view, _SEED)
     return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], _SEED) for at in range(0, len(view), BLOCK_BYTES)])
 
 
@@ -42,6 +44,21 @@ class Fingerprints:
         self._bytes_max = memory_budget.bytes_for_budget_share(1 / 32, bytes_max)
         self._chunks: OrderedDict[bytes, bytearray] = OrderedDict()
         self._bytes = 0
+
+    def first_corrupt_block(
+        self, chunk_id: bytes, length: int, blocks: memoryview, hashes: bytes, first: int
+    ) -> int | None:
+        """Verify blocks like `chunk_format.first_corrupt_block`, but by their fingerprints if these are known, and
+        remember the fingerprints of intact blocks. `length` is the chunk's size.
+
+        Never use it for an encrypted chunk, because only the hashes protect against forgery.
+        """
+        found = fingerprints_of(blocks)
+        if found == self.get(chunk_id, first, first + len(found) // FINGERPRINT_BYTES):
+            return None
+        if (wrong := first_corrupt_block(blocks, hashes, first)) is None:
+            self.add(chunk_id, length, first, found)
+        return wrong
 
     def add(self, chunk_id: bytes, length: int, first: int, fingerprints: bytes) -> None:
         """Store the fingerprints (fast checksums) of blocks that were just verified against their hashes, starting at

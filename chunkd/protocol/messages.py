@@ -155,9 +155,13 @@ class GetResponse(msgspec.Struct, frozen=True, array_like=True):
     as_file: bool = False
 
 
+type Place = tuple[Count, bytes, Count]
+"""Where a packed chunk is: the number and the salt of its pack, and the offset of the chunk's first byte there."""
+
+
 class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Request to store a small chunk, including its bytes. The daemon sends an empty response once the chunk is
-    durable."""
+    """Request to store a small chunk, including its bytes. The daemon responds once the chunk is durable. The
+    response is the chunk's `Place`, or empty."""
 
     chunk_id: ChunkId
     hashes: bytes
@@ -180,16 +184,13 @@ class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Response to GET_SMALL: the fields of `GetResponse`, and the complete blocks that cover the range.
-
-    For a packed chunk, `place` has the number and the salt of its pack, and the offset of the chunk's first byte in
-    that pack.
-    """
+    """Response to GET_SMALL: the fields of `GetResponse`, the complete blocks that cover the range, and the place of a
+    packed chunk."""
 
     length: Count
     hashes: bytes
     data: memoryview
-    place: tuple[Count, bytes, Count] | None = None
+    place: Place | None = None
 
 
 class HasChunksRequest(msgspec.Struct, frozen=True, array_like=True):

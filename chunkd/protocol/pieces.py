@@ -114,7 +114,10 @@ class VerifiedPieces:
         buffer: memoryview,
         wanted: tuple[int, int],
         end: int,
+        find_corrupt_block: Callable[[memoryview, bytes, int], int | None] | None = None,
     ) -> None:
+        """`find_corrupt_block` replaces `first_corrupt_block`."""
+        self._find_corrupt_block = find_corrupt_block or first_corrupt_block
         self._source = source
         self._peer = peer
         self._chunk_id = chunk_id
@@ -143,7 +146,7 @@ class VerifiedPieces:
         await self._source.read_into(view, start)
         self._next = stop = start + len(view)
         # Hashed on the event loop, at 0.4 ms per MiB, because a thread costs more (measured).
-        wrong = first_corrupt_block(view, self._hashes, start // BLOCK_BYTES)
+        wrong = self._find_corrupt_block(view, self._hashes, start // BLOCK_BYTES)
         if wrong is not None:
             self._corruption = corrupt_block_error(self._chunk_id, wrong, self._peer)
             stop = wrong * BLOCK_BYTES

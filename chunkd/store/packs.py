@@ -116,6 +116,12 @@ class Packs:
 
     # ---- reading
 
+    def location_of(self, name: ChunkName) -> tuple[int, bytes, int] | None:
+        """Return the `Place` of a packed chunk, or None if it is unknown."""
+        if (record := self.table.find(name)) is None or (pack := self.table.packs.get(record.pack)) is None:
+            return None
+        return pack.id.number, pack.id.salt, record.end - record.length
+
     def open_nowait(self, name: ChunkName) -> PackedChunk | None:
         """Return a small packed chunk if it is in the page cache, and otherwise None."""
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:

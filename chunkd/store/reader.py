@@ -119,7 +119,7 @@ class FileChunk:
 class PackedChunk:
     """A packed chunk that was read into memory, and whose hash list matches its id. It has the methods of `FileChunk`.
 
-    For `location`, see `SmallGetResponse`.
+    For `location`, see `Place`.
     """
 
     def __init__(self, pack: PackId, record: Record, data: memoryview) -> None:

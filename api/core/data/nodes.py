@@ -43,6 +43,7 @@ from api.core.data.space import (
 )
 from api.core.data.write_targets import WriteTargets, too_few_disks_error
 from api.runtime.workers.states import WorkerStates
+from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from chunkd.protocol.hash_lists import HashListCache
@@ -399,6 +400,13 @@ class Nodes:
             return not node.connected, is_backing_off, share * self._latencies[node.disk_id].expected_wait_s(now)
 
         return sorted(nodes, key=cost)
+
+    def directly_readable_files(self, holders: Iterable[bytes]) -> CachedFiles | None:
+        """Return the reader of the first of these disks whose files this process can read without the daemon."""
+        for disk_id in holders:
+            if (node := self._nodes.get(disk_id)) is not None and node.cached_files is not None:
+                return node.cached_files
+        return None
 
     def back_off_from_daemon(self, node: ChunkClient) -> None:
         """Prefer other daemons for a while, because this daemon has failed or did not respond."""

@@ -45,14 +45,15 @@ from api.core.data.segments import Segment, SegmentPage, SegmentPages
 from api.core.data.stripe_reader import StripeReader
 from api.core.data.stripe_sources import StripeFragmentReader
 from api.core.data.stripes_ahead import PauseDetectingSink, StripePrefetcher
-from api.core.encryption.cipher import ObjectKey
-from api.core.encryption.decryption import inline_body_plaintext
-from chunkd.protocol.cached_files import CachedFiles
+from api.core.encryption.cipher import ObjectKey, part_numbers_and_sizes
+from api.core.encryption.decryption import ReadDecryptor, inline_body_plaintext
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
+from cluster.limits import BLOCK_BYTES
 from cluster.log import get_logger
+from cluster.memory import memory_budget
 from cluster.placement import ONE_CACHE_BYTES_MIN
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
@@ -85,6 +86,9 @@ class Reader:
         self._meta = meta
         self._buffers = buffers
         self._timings = config.timings
+        # No buffer pool accounts for the result of `read_nowait`, so it must be small next to the memory limit.
+        self._unbudgeted_bytes_max = memory_budget.bytes_for_budget_share(1 / 2048, SMALL_BYTES)
+        self._scratch = memoryview(bytearray((self._unbudgeted_bytes_max // BLOCK_BYTES + 2) * BLOCK_BYTES))
         self._nursery: trio.Nursery | None = None
         self._reports: set[tuple[bytes, bytes]] = set()  # the (chunk id, disk id) of each fault report in flight
 
@@ -144,6 +148,37 @@ class Reader:
         finally:
             del self.downloads[pages]
 
+    def read_nowait(self, found: ObjectFound, start: int, stop: int, key: ObjectKey | None) -> bytes | None:
+        """Return the verified bytes [start, stop) of an object, if they are few, and the object is one chunk that this
+        host has in its page cache. Otherwise return None; `open` then reads the bytes.
+
+        Raises Corrupt (BadSeal) like `open`.
+        """
+        body = found.version.body
+        if stop - start > self._unbudgeted_bytes_max or not isinstance(body, Parts) or len(body.parts) != 1:
+            return None
+        part = body.parts[0]
+        if len(part.chunks) != 1 or (ref := part.chunks[0]).frames is not None or stop > ref.length:
+            return None
+        chunk_id, space = ref.chunk_id, found.bucket.space
+        holders = found.holders.get(chunk_id, ())
+        if ref.chunk_bytes <= CALL_BYTES_MAX:  # the known location of a packed chunk selects the disk
+            files = self._nodes.directly_readable_files(holders)
+        else:
+            node = self._best_daemon_of_chunk(chunk_id, ref.chunk_bytes, holders)
+            files = None if node is None else node.cached_files
+        if files is None or not files.may_have(chunk_id, ref.chunk_bytes):
+            return None
+        decryption = ReadDecryptor(found.version, key)
+        if key is not None or part.seal:
+            decryption.load_part_key(0, *part_numbers_and_sizes(body)[0], part.chunks, part.seal)
+        length, is_encrypted = stop - start, key is not None
+        piece = files.read(space, chunk_id, ref.offset + start, length, self._scratch, is_encrypted=is_encrypted)
+        if piece is None:
+            return None
+        self.read_notifier.add(found.version, space, chunk_id, holders)
+        return bytes(decryption.decrypt_piece(start, piece))
+
     async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
         """Look up a chunk. Return a synthetic object for `open` that consists of this chunk, and the chunk's verified
         block hashes.
@@ -178,13 +213,11 @@ class Reader:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
-        # Smaller chunks cannot be read directly: they are stored together in pack files, which only the chunk daemon
-        # reads.
-        may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX
+        may_be_cached = node.cached_files is not None and node.cached_files.may_have(chunk_id, chunk_bytes)
         is_small = length == stop - start <= SMALL_BYTES
         if not (may_be_cached or is_small):
             return None
-        loan = self._buffers.maybe_acquire_nowait(PIECE_BYTES) if may_be_cached else None
+        loan = self._buffers.maybe_acquire_nowait(PIECE_BYTES) if may_be_cached and chunk_bytes > SMALL_BYTES else None
         loan = loan or await self._buffers.acquire(SMALL_BYTES)
         try:
             if may_be_cached and (piece := next(more := self._read_cached_replicas(pages, page, space, loan), None)):
@@ -228,7 +261,7 @@ class Reader:
         if (
             pages.is_encrypted
             or not stripes
-            or not all(map(self._directly_readable_files, stripes[0].holders[: stripes[0].scheme.k]))
+            or not all(map(self._nodes.directly_readable_files, stripes[0].holders[: stripes[0].scheme.k]))
         ):
             return None
         if len(stripes) < len(page.segments):
@@ -243,11 +276,6 @@ class Reader:
             return DirectDownload(piece, more, page.start, page.stop, loan.retain(), download_from) if piece else None
         finally:
             loan.release()
-
-    def _directly_readable_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
-        """Find the first of these disks whose files this process can read without going through the chunk daemon.
-        Return the reader for that disk's files, or None if there is no such disk."""
-        return next(filter(None, (node.cached_files for node in self._nodes.candidate_daemons_for_read(holders))), None)
 
     def _read_cached_fragments(
         self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, version: Version
@@ -270,7 +298,7 @@ class Reader:
             while offset < end:
                 index, at = divmod(offset, shape.slice_bytes)
                 fragment, length = stripe.fragments[index], min(end - offset, shape.payload_bytes(index) - at)
-                if (files := self._directly_readable_files(fragment.holders)) is None or not (
+                if (files := self._nodes.directly_readable_files(fragment.holders)) is None or not (
                     piece := files.read(space, fragment.fragment_id, at, length, buffer.view, is_encrypted=False)
                 ):
                     return
@@ -284,10 +312,14 @@ class Reader:
         """
         if segment.frames is not None or isinstance(segment.scheme, ErasureCoded):
             return None
-        holders = page.holders.get(segment.chunk_id, ())
+        return self._best_daemon_of_chunk(segment.chunk_id, segment.chunk_bytes, page.holders.get(segment.chunk_id, ()))
+
+    def _best_daemon_of_chunk(
+        self, chunk_id: bytes, chunk_bytes: int, holders: tuple[bytes, ...]
+    ) -> ChunkClient | None:
         preferred = None
-        if len(holders) > 1 and segment.chunk_bytes >= ONE_CACHE_BYTES_MIN:
-            preferred = self._nodes.disk_caching_chunk(segment.chunk_id, segment.chunk_bytes, holders)
+        if len(holders) > 1 and chunk_bytes >= ONE_CACHE_BYTES_MIN:
+            preferred = self._nodes.disk_caching_chunk(chunk_id, chunk_bytes, holders)
         order = self._nodes.candidate_daemons_for_read(holders, preferred)
         return order[0] if order else None
 

@@ -152,17 +152,22 @@ class ObjectReads:
         """
         return await self._reader.inspector.inspect(found.version, found.bucket.space, cursor, limit, call.deadline)
 
-    def open_content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
+    def open_content(
+        self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None, *, prefers_bytes: bool = False
+    ) -> bytes | Stream:
         """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that
         verifies each block.
 
-        An encrypted version needs the `key` from `decrypt_object_key`.
+        An encrypted version needs the `key` from `decrypt_object_key`. With `prefers_bytes`, a small range in this
+        host's page cache is returned as verified bytes too. An edge needs the stream, to get references to its chunks.
         """
         body = found.version.body
         if isinstance(body, Inline):
             return inline_body_plaintext(found.version, body, key)[span.start : span.stop]
         if span.start == span.stop:
             return b""
+        if prefers_bytes and (content := self._reader.read_nowait(found, span.start, span.stop, key)):
+            return content
 
         def stream() -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
             again = partial(self._refresh_version, found, key, call)

@@ -135,19 +135,23 @@ class DownloadHandlers:
             status, length = 206, span.stop - span.start
             headers.append(("content-range", content_range(span, size)))
         if head:
-            if requests_content_check(request.headers) and await self.objects.is_version_unreadable(
+            if requests_content_check(request.request.headers) and await self.objects.is_version_unreadable(
                 found, request.key, request.call
             ):
                 headers.append((UNREADABLE, "true"))
             return Response(status, tuple(headers), b"", None, length)
-        content = self.objects.open_content(found, span or Span(0, size), request.call, unlocked.key)
+        content = self.objects.open_content(
+            found, span or Span(0, size), request.call, unlocked.key, prefers_bytes=not request.request.edge
+        )
         if isinstance(content, bytes):
             return Response(status, tuple(headers), content, None, length)
         return Response(status, tuple(headers), b"", content, length)
 
 
 def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -> list[tuple[str, str]]:
-    stored = object_headers(found.version) + storage_class_headers(found.version)
+    stored = object_headers(found.version)
+    if found.version.storage_class is not None:
+        stored += storage_class_headers(found.version)
     if request.query:
         stored = apply_response_overrides(stored, request.query, request.call.principal, like_minio=request.like_minio)
     stored = with_cache_headers(stored, found, request.request.headers, request.call)

@@ -11,7 +11,7 @@ import pytest
 
 from api.core.data.buffers import Buffer
 from api.runtime.http.ranges import Span
-from chunkd.protocol import cached_files
+from chunkd.protocol import cached_files, fingerprints
 from chunkd.protocol.cached_files import CachedFiles, folder_for_cached_reads
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.transfers import Transfers
@@ -107,6 +107,7 @@ async def test_only_the_right_file_yields_bytes_and_encrypted_blocks_are_always_
         (chunk_id,), buffer = found.holders, memoryview(bytearray(BLOCK_BYTES))
         files = CachedFiles(folder := w.clients[0].cached_files._folder, HashListCache())
         monkeypatch.setattr(cached_files, "first_corrupt_block", hashed := Mock(wraps=cached_files.first_corrupt_block))
+        monkeypatch.setattr(fingerprints, "first_corrupt_block", hashed)
         for is_encrypted, count in ((False, 1), (False, 1), (True, 2)):
             assert files.read(1, chunk_id, 5, MIB, buffer, is_encrypted=is_encrypted) == data[5:BLOCK_BYTES]
             assert hashed.call_count == count
@@ -188,3 +189,37 @@ async def test_a_remembered_place_yields_no_wrong_bytes(tmp_path, asked_small, c
             pack.unlink()
         assert await w.fetch(found) == data
         assert len(asked_small) > 1
+
+
+@pytest.mark.usefixtures("asked")
+async def test_a_block_from_the_daemon_is_hashed_once_and_a_later_change_is_still_found(tmp_path, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=BlockingIOError))
+        assert await w.fetch(found) == data
+        monkeypatch.setattr(fingerprints, "first_corrupt_block", hashed := Mock(wraps=fingerprints.first_corrupt_block))
+        assert await w.fetch(found) == data
+        assert not hashed.called
+        for number in range(3):
+            w.flip(number, *found.holders, MIB + 5)
+        with pytest.raises(Corrupt, match="no replica"):
+            await w.fetch(found)
+
+
+@pytest.mark.parametrize("size", [200_000, SIZE])
+@pytest.mark.usefixtures("asked")
+async def test_a_small_cached_range_is_read_without_waiting_unless_its_block_is_corrupt(tmp_path, size):
+    async with stored(tmp_path, size) as (w, found, data):
+        assert await w.fetch(found) == data
+        for start, stop in ((0, 200_000), (7, 8), (BLOCK_BYTES - 1, 3 * BLOCK_BYTES + 1), (size - 5, size)):
+            assert w.reader.read_nowait(found, start, stop, None) == data[start:stop]
+        w.flip(0, *found.holders, BLOCK_BYTES + 5)
+        assert w.reader.read_nowait(found, BLOCK_BYTES, BLOCK_BYTES + 1, None) is None
+        assert w.reader.read_nowait(found, 0, 9, None) == data[:9]
+
+
+async def test_a_packed_chunk_that_this_process_has_stored_needs_no_daemon_at_all(tmp_path, asked_small):
+    async with stored(tmp_path, 200_000) as (w, _, _):  # the first put finds out what size the daemons accept
+        found = await w.store(data := random_bytes(100_000))
+        await all_returned(w)
+        assert await w.fetch(w.found_now(found)) == data
+        assert not asked_small

@@ -19,7 +19,7 @@ from api.core.data.nodes import Nodes
 from api.core.data.segments import byte_range_of_part, part_ranges, parts_count, segments_of_range
 from api.runtime.http.messages import RewindableBody
 from api.runtime.http.ranges import Span
-from chunkd.protocol import pieces as pieces_module
+from chunkd.protocol import fingerprints
 from chunkd.protocol.chunk_format import first_corrupt_block
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
@@ -211,7 +211,7 @@ async def test_a_piece_that_arrives_as_its_replica_is_given_up_is_not_lost(
     async with running_daemons(tmp_path, most_s=3600) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
         found = await store_everywhere(w, data)
-        monkeypatch.setattr(pieces_module, "first_corrupt_block", late)
+        monkeypatch.setattr(fingerprints, "first_corrupt_block", late)
         assert await w.fetch(found) == data
 
 
