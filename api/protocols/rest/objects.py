@@ -13,7 +13,7 @@ from api.core.encryption.headers import (
     parse_encryption_headers,
 )
 from api.core.operations.object_reads import check_not_archived
-from api.core.operations.values import MetadataChanges, NewObject, UnlockedVersion, reported_version_id
+from api.core.operations.values import MetadataChanges, NewObject, reported_version_id
 from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response, object_written_response, require_no_body, version_headers
 from api.protocols.rest.digests import expected_digests
@@ -28,10 +28,10 @@ from api.protocols.rest.headers import (
     parse_object_metadata,
     requested_version,
 )
-from api.protocols.rest.request import IN_DEFAULT_BUCKET, operations, request, services
+from api.protocols.rest.request import IN_DEFAULT_BUCKET, current_request, operations, request, services
 from api.protocols.rest.unsupported_headers import refuse_headers_that_contradict_copy, refuse_metadata_of_copy
 from api.runtime.http.conditions import (
-    CONDITION_HEADERS,
+    NO_CONDITION,
     deciding_condition_header,
     evaluate_read_conditions,
     http_date,
@@ -148,37 +148,37 @@ async def get_object_metadata() -> Response:
 
 
 async def _read_object(*, as_json: bool) -> Response:
-    headers, key = request.message.headers, request.key
-    head = request.message.method == "HEAD"
+    current = current_request.get()
+    message, query, key, call = current.message, current.query, current.key, current.call
+    headers, objects = message.headers, current.services.operations.objects
+    head = message.method == "HEAD"
     offset, length = requested_start_and_length(headers.get("range"))
-    found = await operations.objects.find(
-        request.bucket,
+    found = await objects.find(
+        current.bucket,
         key,
-        request.call,
+        call,
         with_holders=not (head or as_json),
-        version=requested_version(request.query),
+        version=requested_version(query),
         offset=offset,
         length=length,
     )
-    unlocked = await _decrypt_object_key_if_needed(found, as_json=as_json)
+    arguments = found, key, parse_customer_key(message), call
+    if as_json:  # works without the encryption key, but includes the encrypted checksums only with it
+        unlocked = await objects.try_decrypt_checksums(*arguments)
+    elif head:
+        unlocked = await objects.decrypt_object_key(*arguments, "checksums")
+    else:
+        check_not_archived(found, key)
+        unlocked = await objects.decrypt_object_key(*arguments)
     found, version = unlocked.found, unlocked.found.version
-    fields = with_cache_headers(_object_headers(found), found, headers, request.call)
-    for name in CONDITION_HEADERS:
-        if name in headers:
-            condition = parse_conditions(headers)
-            match evaluate_read_conditions(condition, version.etag, version.created_ms):
-                case "failed":
-                    raise precondition_failed(key, deciding_condition_header(condition, "failed"))
-                case "not_modified":
-                    return Response(
-                        304,
-                        (
-                            *_cache_validator_headers(found),
-                            *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304),
-                        ),
-                    )
-                case "go":
-                    break
+    fields = with_cache_headers(_object_headers(found), found, headers, call)
+    if (condition := parse_conditions(headers)) is not NO_CONDITION:
+        verdict = evaluate_read_conditions(condition, version.etag, version.created_ms)
+        if verdict == "failed":
+            raise precondition_failed(key, deciding_condition_header(condition, verdict))
+        if verdict == "not_modified":
+            repeated = [one for one in fields if one[0] in HEADERS_REPEATED_IN_304]
+            return Response(304, (*_cache_validator_headers(found), *repeated))
     if as_json:
         return await _metadata_response(found)
     span: Span | None = None
@@ -194,24 +194,10 @@ async def _read_object(*, as_json: bool) -> Response:
     length = span.stop - span.start
     if head:
         return Response(status, tuple(fields), length=length)
-    content = operations.objects.open_content(found, span, request.call, unlocked.key)
+    content = objects.open_content(found, span, call, unlocked.key, prefers_bytes=not message.edge)
     if isinstance(content, bytes):
         return Response(status, tuple(fields), content, length=length)
     return Response(status, tuple(fields), stream=content, length=length)
-
-
-async def _decrypt_object_key_if_needed(found: ObjectFound, *, as_json: bool) -> UnlockedVersion:
-    """Obtain the decryption key of an encrypted object, if the request needs it.
-
-    A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
-    """
-    arguments = found, request.key, parse_customer_key(request.message), request.call
-    if as_json:
-        return await operations.objects.try_decrypt_checksums(*arguments)
-    if request.message.method == "HEAD":
-        return await operations.objects.decrypt_object_key(*arguments, "checksums")
-    check_not_archived(found, request.key)
-    return await operations.objects.decrypt_object_key(*arguments)
 
 
 async def _metadata_response(found: ObjectFound) -> Response:

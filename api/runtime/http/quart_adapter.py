@@ -9,12 +9,13 @@ Routing is exact: it matches the path before percent-decoding, never redirects, 
 """
 
 from copy import replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any
 from urllib.parse import unquote
 
 import msgspec
 import quart
+from quart.ctx import AppContext
 from quart.json.provider import JSONProvider
 from quart.routing import QuartMap, QuartRule
 from quart.typing import ResponseReturnValue, ResponseTypes
@@ -144,6 +145,7 @@ class AdaptedQuart(QuartTrio):
 
     def __init__(self) -> None:
         super().__init__(__name__, static_folder=None)
+        self.ensure_async = lru_cache(maxsize=1024)(self.ensure_async)  # type: ignore[method-assign]  # inspects a view
         self.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
         self.url_map.merge_slashes = self.url_map.redirect_defaults = False
         self.url_map.converters |= {"name": _NameConverter, "rest": _RestOfPathConverter, "subpath": _SubpathConverter}
@@ -151,11 +153,25 @@ class AdaptedQuart(QuartTrio):
     async def respond(self, request: AdaptedRequest) -> Response:
         """Dispatch a request to its view and return the response. An exception without an error handler propagates."""
         async with self.request_context(request) as context:
-            response = await self.full_dispatch_request(context)
+            response: ResponseTypes | Response = await self.full_dispatch_request(context)
+        if isinstance(response, Response):
+            return replace(response, headers=tuple([(name.lower(), value) for name, value in response.headers]))
         assert isinstance(response, AdaptedResponse)
         headers = tuple((name.lower(), value) for name, value in response.headers)
         body = await response.get_data(as_text=False)
         return replace(response.source, status=response.status_code, headers=headers, body=body)
+
+    async def finalize_request(self, ctx: AppContext, result: Any, from_error_handler: bool = False) -> Any:
+        """Pass the project's own `Response` on unchanged, unless a function needs it as a Quart response afterwards."""
+        if isinstance(result, Response) and not any(self.after_request_funcs.values()):
+            return result
+        return await super().finalize_request(ctx, result, from_error_handler)
+
+    async def do_teardown_request(self, ctx: AppContext, exc: BaseException | None = None) -> None:
+        """Do nothing, because no view has a teardown function, and looking for them is slow."""
+
+    async def do_teardown_appcontext(self, ctx: AppContext, exc: BaseException | None = None) -> None:
+        """Do nothing, like `do_teardown_request`."""
 
     async def make_response(self, result: ResponseReturnValue | HTTPException | Response) -> ResponseTypes:
         """Convert the result of a view to a Quart response. A view may also return the project's own `Response`."""
