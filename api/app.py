@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
-from typing import Any
 
 import trio
 from quart import Blueprint
@@ -105,7 +104,7 @@ from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import Handler, Request, Response
 from api.runtime.http.networks import is_public_address
 from api.runtime.server.audit_log import AuditLog
-from api.runtime.server.connection_limits import Connections, ErrorResponse
+from api.runtime.server.connection_limits import Connections
 from api.runtime.server.failed_logins import FailedLogins
 from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
@@ -309,6 +308,8 @@ def _add_object_port(
         return await route(request)
 
     def route(request: Request) -> Awaitable[Response]:
+        if request.path == b"*":
+            return _describe_server()
         if request.path == standby_protocol.PATH and standby_protocol.CREDENTIAL in request.headers:
             return standby_handler()(request)
         if not gate.admit_nowait():
@@ -319,9 +320,7 @@ def _add_object_port(
             meta.prepare_read(request.request_id)
         return browsers.point_to_operator_port(request) if request.path in OPERATOR_PATHS else browsers.handle(request)
 
-    edge_gate = EdgeRequestMiddleware(
-        _with_server_wide_options(route), edges, EdgeChunkServer(meta, data.reader, Tickets(sealer)), edge_calls
-    )
+    edge_gate = EdgeRequestMiddleware(route, edges, EdgeChunkServer(meta, data.reader, Tickets(sealer)), edge_calls)
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(
@@ -332,20 +331,19 @@ def _add_object_port(
         base=config.base,
     )
     data.nodes.workers.states += audit.workers
-    logins = FailedLogins(config.timings.failed_login_s)
     proxies = TrustedProxies(config.s3.trusted_proxies, like_minio=config.s3.like_minio)
 
-    def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
-        options |= {
-            "audit": audit.record_request,
-            "origin": proxies.resolve_client,
-            "counters": counters,
-            "spans": spans,
-        }
-        return ObjectPort(
-            logins.with_failed_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options
-        )
-
+    new_port = partial(
+        ObjectPort,
+        limits=limits,
+        ids=ids,
+        deadline_s=deadline_s,
+        audit=audit.record_request,
+        origin=proxies.resolve_client,
+        counters=counters,
+        spans=spans,
+        logins=FailedLogins(config.timings.failed_login_s),
+    )
     connections, limit = (
         Connections(
             _object_port_limits(config),
@@ -462,7 +460,11 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
     app = operator_app(authenticator, administrators, blueprints, ROUTE_PREFIXES, is_exempt)
     limits = memory_budget.operator_port_limits(config.limits)
     request_slots = RequestSlots(limits, rates=parts.rates)
-    port = parts.new_port(_with_server_wide_options(app.handle), operator_port_error_response, places=request_slots)
+
+    def route(request: Request) -> Awaitable[Response]:
+        return _describe_server() if request.path == b"*" else app.handle(request)
+
+    port = parts.new_port(route, operator_port_error_response, places=request_slots)
     connections = Connections(limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return ApiComponents(
@@ -488,13 +490,6 @@ def _metadata_deadline_s(config: Config) -> float:
     return METADATA_SHARE * config.timings.metadata_deadline_s
 
 
-def _with_server_wide_options(handler: Handler) -> Handler:
-    """Wrap a handler so that it also answers `OPTIONS *`, which addresses the server itself (RFC 9110 9.3.7)."""
-
-    async def options() -> Response:
-        return Response(200, _METHODS, length=0)
-
-    def handle(request: Request) -> Awaitable[Response]:
-        return options() if request.path == b"*" else handler(request)
-
-    return handle
+async def _describe_server() -> Response:
+    """Answer `OPTIONS *`, which addresses the server itself (RFC 9110 9.3.7)."""
+    return Response(200, _METHODS, length=0)

@@ -66,6 +66,7 @@ class SpaceView:
         self._config = config
         self._timings = config.timings
         self._info: SpaceInfo | None = None
+        self.was_read = False
         self._disks_version = 0
         self._read_at = float("-inf")
         self._lock = trio.Lock()
@@ -103,6 +104,7 @@ class SpaceView:
             if (self._info is None or self._info.paused) and is_marked_as_copy(self._config):
                 info = replace(info, paused=True)
             self._info, self._disks_version, self._read_at = info, found.disks_version, began
+            self.was_read = True
             if not self.is_standby:
                 replaced = info.fenced_by and "a standby has replaced this site, which serves no clients"
                 self.why_not_primary = replaced or WAITING_REASON * bool(info.awaited_standbys)
@@ -113,10 +115,6 @@ class SpaceView:
     def recent_info(self, now: float) -> SpaceInfo | None:
         """Return the result of `read` if that needs no query at the time `now`, and otherwise None."""
         return self._info if self._read_at >= now - self._timings.space_age_s else None
-
-    @property
-    def was_read(self) -> bool:
-        return self._info is not None
 
     @property
     def awaits_standbys(self) -> bool:

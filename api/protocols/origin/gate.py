@@ -56,14 +56,16 @@ class EdgeRequestMiddleware:
             REPORT: _with_request_body(own.report),
         }
 
-    async def admit(self, request: Request) -> Request:
-        """Authenticate the edge that sent a request, if any, and return the request with the original client's address.
+    def admit(self, request: Request) -> Awaitable[Request] | None:
+        """Authenticate the edge that sent a request, and return the request with the original client's address. Return
+        None if the request does not come from an edge.
 
         Raises Refused (InvalidEdgeToken, InvalidHeader) if the edge's credential or client header is invalid.
         """
-        credential = request.headers.get(CREDENTIAL)
-        if credential is None:
-            return request
+        return self._authenticate_edge(request) if CREDENTIAL in request.headers else None
+
+    async def _authenticate_edge(self, request: Request) -> Request:
+        credential = request.headers[CREDENTIAL]
         edge = await self._registry.authenticate(
             credential, request.deadline, fresh=request.method not in _READ_METHODS
         )

@@ -10,9 +10,9 @@ import calendar
 import re
 import time
 from collections.abc import Mapping
-from email.utils import formatdate
 from functools import lru_cache
 from typing import Literal
+from wsgiref.handlers import format_date_time
 
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused
@@ -79,12 +79,13 @@ def parse_http_or_iso_date_ms(text: str) -> int | None:
 
 def http_date(time_ms: int) -> str:
     """Format Unix milliseconds as an HTTP date (IMF-fixdate), independently of the locale."""
-    return _format_imf_fixdate(time_ms // 1000)
+    return http_date_of_second(time_ms // 1000)
 
 
 @lru_cache(maxsize=1024)
-def _format_imf_fixdate(seconds: int) -> str:
-    return formatdate(seconds, usegmt=True)
+def http_date_of_second(seconds: int) -> str:
+    """Format Unix seconds as an HTTP date."""
+    return format_date_time(seconds)
 
 
 def evaluate_read_conditions(condition: Condition, etag: str, created_ms: int) -> Verdict:

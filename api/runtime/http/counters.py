@@ -26,11 +26,6 @@ class Histogram:
         self.counts = [0] * (len(DURATIONS_S) + 1)
         self.seconds = 0.0
 
-    def add(self, seconds: float) -> None:
-        """Count one duration."""
-        self.counts[bisect_left(DURATIONS_S, seconds)] += 1
-        self.seconds += seconds
-
 
 class RequestCounters:
     """The request counters of one process.
@@ -62,6 +57,9 @@ class RequestCounters:
         if durations is None:
             durations = self.durations[operation] = Histogram()
             self.first_bytes[operation] = Histogram()
-        durations.add(seconds)
+        durations.counts[bisect_left(DURATIONS_S, seconds)] += 1
+        durations.seconds += seconds
         if first_byte_s is not None:
-            self.first_bytes[operation].add(first_byte_s)
+            first_bytes = self.first_bytes[operation]
+            first_bytes.counts[bisect_left(DURATIONS_S, first_byte_s)] += 1
+            first_bytes.seconds += first_byte_s

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 import trio
 from hypercorn.typing import ConnectionState, HTTPScope
 
-from api.runtime.http.conditions import http_date
+from api.runtime.http.conditions import http_date_of_second
 from api.runtime.http.messages import Buffer, Headers
 from api.runtime.server.connection_limits import (
     FIRST_REQUEST_GRACE_S,
@@ -96,7 +96,7 @@ class Connection:
         self.buffer = bytearray()
         """The bytes that were read from the socket but not yet consumed."""
         self._scope = trio.CancelScope()
-        self._idle = False
+        self._idle = self._closes_soon = False  # `_closes_soon`: the scope has a deadline
         self._had_request = self._is_reused = self._is_lingering = False
         self._reads_left = 0
         self.overdue_at = math.inf
@@ -161,6 +161,7 @@ class Connection:
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
         if self._idle and self._stream.is_idle():
+            self._closes_soon = True
             self._scope.deadline = self.now() + (0 if self._had_request else FIRST_REQUEST_GRACE_S)
 
     def close_overdue(self) -> None:
@@ -218,7 +219,7 @@ class Connection:
         if not exchange.ended:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
-            return not self.stopping.is_set()
+            return not (self.buffer and self.stopping.is_set())  # the wait for a request checks that too
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6). A client
         # that requested the close sends no more requests.
         if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_unread_input())):
@@ -271,8 +272,8 @@ class Connection:
                     if self not in idle:  # the connection was evicted just before this request arrived
                         return None
                     del idle[self]
-                    if self._scope.deadline != math.inf:
-                        self._scope.deadline = math.inf
+                    if self._closes_soon:
+                        self._closes_soon, self._scope.deadline = False, math.inf
                     return head
                 if not searched:
                     self.overdue_at = self.now() + HEAD_TIMEOUT_S
@@ -280,6 +281,7 @@ class Connection:
             elif self.stopping.is_set():
                 if self._had_request:
                     return None
+                self._closes_soon = True
                 self._scope.deadline = min(self._scope.deadline, self.now() + FIRST_REQUEST_GRACE_S)
             else:
                 searched, self.overdue_at = 0, idle_until
@@ -430,7 +432,7 @@ class _Exchange:
             headers += (("content-length", str(length)),)
         elif self._in_chunks:
             headers += (("transfer-encoding", "chunked"),)
-        head = response_head(status, headers, http_date(time.time_ns() // 1_000_000), close=self.close)
+        head = response_head(status, headers, http_date_of_second(int(time.time())), close=self.close)
         self._response_head = self._before_response + head
 
     async def send_late_headers(self, headers: Headers) -> None:

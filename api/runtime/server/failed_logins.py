@@ -9,7 +9,6 @@ from math import exp2
 
 import trio
 
-from api.runtime.http.messages import Handler, Request, Response
 from api.runtime.http.networks import client_network
 
 FAILED_LOGIN_CODES = frozenset(
@@ -41,20 +40,14 @@ class FailedLogins:
         self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()
         self._waiting = 0
 
-    def with_failed_login_delay(self, handler: Handler) -> Handler:
-        """Wrap a handler so that its responses to failed authentications are delayed."""
-
-        async def handle(request: Request) -> Response:
-            response = await handler(request)
-            if response.error_code in FAILED_LOGIN_CODES and self._waiting < WAITING_MAX:
-                self._waiting += 1
-                try:
-                    await trio.sleep(self.record_failure(request.client, trio.current_time()))
-                finally:
-                    self._waiting -= 1
-            return response
-
-        return handle
+    async def delay_response(self, client: str) -> None:
+        """Count a failed login (`FAILED_LOGIN_CODES`), and wait until its response may be sent."""
+        if self._waiting < WAITING_MAX:
+            self._waiting += 1
+            try:
+                await trio.sleep(self.record_failure(client, trio.current_time()))
+            finally:
+                self._waiting -= 1
 
     def record_failure(self, client: str, now: float) -> float:
         """Count a failed login, and return how many seconds to delay the response."""

@@ -18,6 +18,8 @@ percent-encoded, because some clients send names unencoded.
 import http
 import re
 from functools import lru_cache
+from itertools import compress
+from operator import itemgetter
 from typing import cast
 
 import msgspec
@@ -44,6 +46,7 @@ _HIGH = re.compile(rb"[\x80-\xff]")
 _DIGITS = re.compile(rb"[0-9]{1,18}")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 _FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
+_NAME = itemgetter(0)
 
 LOGGED_PATH_BYTES_MAX = 4096
 """The maximum length of a path in a log line or an error. It is enough for a bucket name and a percent-encoded key of
@@ -148,7 +151,7 @@ def parse_request_head(block: bytes, limits: Limits) -> RequestHead:
     method, target, url_host, minor = _parse_request_line(lines[0])
     headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _parse_header_line, lines[1:]))
     length, keep_alive, expects_continue = _parse_framing_headers(
-        minor, *[header for header in headers if header[0] in _FRAMING]
+        minor, *compress(headers, map(_FRAMING.__contains__, map(_NAME, headers)))
     )
     if url_host is not None:  # the host in an absolute URL overrides the Host header (RFC 9112 3.2.2)
         headers = [header for header in headers if header[0] != b"host"]

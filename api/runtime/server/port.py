@@ -34,6 +34,7 @@ from api.runtime.http.messages import (
 )
 from api.runtime.server.connection_limits import ClientGone, ErrorResponse
 from api.runtime.server.exchanges import AsgiExchange, Exchange
+from api.runtime.server.failed_logins import FAILED_LOGIN_CODES, FailedLogins
 from api.runtime.server.forwarded import Origin, TrustedProxies
 from api.runtime.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -151,10 +152,11 @@ class ObjectPort:
         places: RequestSlots | None = None,
         audit: Callable[[Request, int, str], object] = lambda _build_request, _status, _code: None,
         origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.resolve_client,
-        admit: Callable[[Request], Awaitable[Request]] | None = None,
+        admit: Callable[[Request], Awaitable[Request] | None] | None = None,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,
         spans: SpanExporter | None = None,
+        logins: FailedLogins | None = None,
     ) -> None:
         """Create a port that passes requests to `handler`.
 
@@ -162,6 +164,7 @@ class ObjectPort:
         the connection's address, its scheme and the headers. `admit` may replace the request before it is handled and
         logged. `polled` lists additional paths that monitoring tools poll; successful requests for them are not logged.
         `counters` are the request counters of the process. `spans` receives a tracing span for every request.
+        `logins` delays the responses to failed logins.
         """
         self._handler = handler
         self._error_response = error_response
@@ -175,6 +178,7 @@ class ObjectPort:
         self.request_slots = places or RequestSlots(limits)
         self._request_log = RequestLog()
         self._spans = spans
+        self._logins = logins
         self.observer: Callable[[FinishedRequest], None] | None = None  # called for each request that is logged
         self._counters = counters or RequestCounters()
 
@@ -210,9 +214,11 @@ class ObjectPort:
                 "authorization" in request.headers or b"Signature=" in request.query
             ):
                 await ticket.admit(request)
-            if self._admit is not None:
-                request = await self._admit(request)
+            if self._admit is not None and (replaced := self._admit(request)) is not None:
+                request = await replaced
             response = await self._handler(request)
+            if response.error_code in FAILED_LOGIN_CODES and self._logins is not None:
+                await self._logins.delay_response(request.client)
             if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
                 await ticket.admit()  # the request has no slot yet, because its credentials were wrong or unchecked
             await reply.send(response)
@@ -227,9 +233,10 @@ class ObjectPort:
         finally:
             self.request_slots.receiving.pop(ticket, None)
             if ticket.has_place:
-                self.request_slots.slow_uploads -= {ticket}
+                self.request_slots.slow_uploads.discard(ticket)
                 self.request_slots.slots.release(ticket.caller)
-            ticket.release_large_document_slot()
+            if not ticket.responds:
+                ticket.release_large_document_slot()
             current_ticket.set(None)
             current_caller.set(BACKGROUND_CALLER)
             status, code, seconds = reply.status, reply.code, exchange.now() - began
@@ -333,7 +340,8 @@ class _ResponseWriter(msgspec.Struct):
                 await trio.lowlevel.cancel_shielded_checkpoint()
             self._start_response(response)
             await exchange.send(response.body, more=False)
-            self._count_sent_bytes(len(response.body))
+            self.sent = len(response.body)
+            self.counters.sent_bytes += self.sent
             return
         async with response.stream() as pieces:
             if response.late_headers is not None and exchange.has_late_headers:
@@ -350,7 +358,9 @@ class _ResponseWriter(msgspec.Struct):
                     await ticket.throttle(size, self.sent, may_refuse=is_download)
                 if not self.started:
                     self._start_response(response)
-                self._count_sent_bytes(size - await exchange.send(piece, more=True, take_back=take_back))
+                size -= await exchange.send(piece, more=True, take_back=take_back)
+                self.sent += size
+                self.counters.sent_bytes += size
             if not self.started:
                 self._start_response(response)
             await exchange.send(b"", more=False)
@@ -363,10 +373,6 @@ class _ResponseWriter(msgspec.Struct):
         headers = (*response.headers, ("x-request-id", response.request_id or self.request_id))
         self.exchange.start(response.status, headers, length)
         self.started = response.stream is not None
-
-    def _count_sent_bytes(self, size: int) -> None:
-        self.sent += size
-        self.counters.sent_bytes += size
 
 
 def _internal_error() -> Unavailable:

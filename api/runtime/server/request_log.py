@@ -29,7 +29,7 @@ def request_ids() -> Iterator[str]:
     """Return an endless iterator of request ids with 16 hex digits. It starts at a random value, so the ids are
     practically unique across processes."""
     start = secrets.randbits(64)
-    return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
+    return map("{:016x}".format, map(_ID_MASK.__and__, itertools.count(start, _ID_STEP)))
 
 
 class _LogLineFields(msgspec.Struct, omit_defaults=True, gc=False):

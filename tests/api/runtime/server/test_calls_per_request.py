@@ -15,10 +15,10 @@ from tests.seeded import random_bytes
 
 CALLS_MAX = {
     ("PUT", 4096): 334,
-    ("GET", 4096): 202,
-    ("HEAD", 4096): 201,
+    ("GET", 4096): 158,
+    ("HEAD", 4096): 156,
     ("PUT", 65536): 630,
-    ("GET", 65536): 312,
+    ("GET", 65536): 283,
 }
 """By method and size of the object. Each limit is a few percent above the usual count."""
 

@@ -2,7 +2,6 @@
 
 import trio
 
-from api.runtime.http.messages import Request, Response
 from api.runtime.server.failed_logins import ADDRESSES_MAX, HALF_LIFE_S, UNDELAYED_FAILURES, WAITING_MAX, FailedLogins
 
 DELAY_S_MAX = 2.0
@@ -36,17 +35,11 @@ def test_the_number_of_remembered_addresses_is_limited() -> None:
 
 
 async def test_few_responses_wait_at_a_time(autojump_clock: trio.testing.MockClock) -> None:
-    logins, unused = FailedLogins(DELAY_S_MAX), trio.Event()
-
-    async def refuse(_request: Request) -> Response:
-        return Response(403, error_code="SignatureDoesNotMatch")
-
-    handler = logins.with_failed_login_delay(refuse)
-    request = Request("GET", b"/", b"", {}, unused, 0, "10.0.0.1", "", 0)  # type: ignore[arg-type]
+    logins = FailedLogins(DELAY_S_MAX)
     began, ended = trio.current_time(), list[float]()
 
     async def send() -> None:
-        await handler(request)
+        await logins.delay_response("10.0.0.1")
         ended.append(trio.current_time() - began)
 
     async with trio.open_nursery() as nursery:
