@@ -903,28 +903,35 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
 )
 @click.option("--scale", type=POSITIVE_SECONDS, default=1, help="Multiply the amount of data by this factor.")
 @click.option("--rounds", type=POSITIVE_INT, default=3, show_default=True, help="Number of rounds for each row.")
+@click.option("--keep-files", type=click.Path(path_type=Path), help="Keep the files in this folder for the next run.")
 @raise_on_first_interrupt()
 @with_benchmark_options
 def measure_transfers(
-    sets: tuple[str, ...], programs: tuple[str, ...], scale: float, rounds: int, folder: Path, json_file: Path | None
+    sets: tuple[str, ...],
+    keep_files: Path | None,
+    programs: tuple[str, ...],
+    scale: float,
+    rounds: int,
+    folder: Path,
+    json_file: Path | None,
 ) -> None:
     """Compare `trilith sync` with `mc mirror` and `rclone sync`, against the same server.
 
     The SETS of files (default: all) are 20,000 small files, one large file of 1 GiB, and 1,000 small files on a distant
-    server. Needs the programs `mc`, `rclone` and GNU `time`, which `make bench` installs.
+    server. Needs the programs `mc`, `rclone` and GNU `time`, which `make bench` installs. New files
+    must first age for five minutes.
     """
     for program in sorted({"time", *programs} - {"trilith"}):
         if shutil.which(program) is None:
             raise click.ClickException(f"{program} is not installed")
     click.echo("Each cell has the duration, the CPU time of the program + the server, and the program's peak memory.\n")
     print_table_header("files", "step", *programs)
-    report = {}
-    for name in sets or transfers.FILE_SETS:
-        files = transfers.FILE_SETS[name].scaled(scale)
+    report, chosen = {}, [transfers.FILE_SETS[name].scaled(scale) for name in sets or transfers.FILE_SETS]
+    sources = {files: transfers.prepare_files((keep_files or folder).resolve(), files) for files in chosen}
+    for files, source in sources.items():
         title = f"{files.count:,} of {human_bytes(files.size)}"
         title += f", {files.round_trip_s * 1000:.0f} ms away" if files.round_trip_s else ""
-        with temporary_folder(folder) as data:
-            report[title] = transfers.run(data.resolve(), files, programs, rounds)
+        report[title] = transfers.run(folder.resolve(), source, files, programs, rounds)
         for step, costs in report[title].items():
             cells = (
                 f"{one.seconds:.2f} s ({one.cpu_s:.1f} + {one.server_cpu_s:.1f} s, {one.memory_bytes / MIB:.0f} MiB)"

@@ -1,13 +1,12 @@
 """Times `trilith sync` beside `mc mirror` and `rclone sync`, all against one Trilith server.
 
-Each program uploads a folder to its own bucket, finds it unchanged, downloads it, and copies it to a second bucket.
-Every result is compared with the folder. Each program gets other bytes, because the server deduplicates content.
+Each program uploads a folder to a bucket, finds it unchanged, downloads it, and copies it to a second bucket. Every
+result is compared with the folder. Each round starts a new server, because the server deduplicates content.
 """
 
 import hashlib
 import os
 import random
-import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -21,6 +20,8 @@ from urllib.parse import urlsplit
 
 import trio
 
+from api.cli.objects.equal_files import UNCHANGED_S_MIN
+from chaos.bench.command_line import temporary_folder
 from chaos.bench.minio.stores import TRILITH, Store, running_trilith_server
 from cluster.errors import Unavailable
 from cluster.limits import GIB, KIB, MIB
@@ -71,48 +72,56 @@ class Cost:
     memory_bytes: int
 
 
-def run(folder: Path, files: FileSet, programs: tuple[str, ...], rounds: int) -> dict[str, dict[str, Cost]]:
-    """Return the cost of the median round, by step and program. Raises Unavailable if a program fails."""
+def prepare_files(parent: Path, files: FileSet) -> Path:
+    """Write a set of files to a folder in `parent`, unless an earlier run has written it, and return that folder."""
+    folder = parent / f"{files.count}-of-{files.size}"
+    if not folder.exists():
+        draft, generator = folder.with_suffix(".draft"), random.Random(0)
+        for number in range(files.count):
+            file = draft / f"folder-{number // _FILES_PER_FOLDER:04}" / f"file-{number:06}.bin"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            with file.open("wb") as opened:
+                for start in range(0, files.size, MIB):
+                    opened.write(generator.randbytes(min(MIB, files.size - start)))
+        draft.rename(folder)
+    return folder
+
+
+def run(
+    folder: Path, source: Path, files: FileSet, programs: tuple[str, ...], rounds: int
+) -> dict[str, dict[str, Cost]]:
+    """Return the cost of the median round, by step and program. Raises Unavailable if a program fails.
+
+    Waits until the files are some minutes old, because `trilith sync` reads newer files again in each run.
+    """
+    digests = _digests(source)
+    time.sleep(max(0, source.stat().st_ctime + UNCHANGED_S_MIN + 1 - time.time()))
     costs = {step: {program: list[Cost]() for program in programs} for step in STEPS}
-    with running_trilith_server(folder, 1) as (store, _), HttpClient(store.access) as client:
-        delayed = _delaying_relay(store.access.endpoint, files.round_trip_s)
-        with delayed if files.round_trip_s else nullcontext(store.access.endpoint) as endpoint:
-            environ = _environment(folder, replace(store.access, endpoint=endpoint))
-            for number, program in enumerate(programs * rounds):
-                for step, cost in _run_round(folder, store, client, environ, files, program, number):
-                    costs[step][program].append(cost)
+    for program in programs * rounds:
+        with temporary_folder(folder) as home:
+            for step, cost in _run_round(home, source, files, program, digests).items():
+                costs[step][program].append(cost)
     return {step: {name: sorted(each)[rounds // 2] for name, each in row.items()} for step, row in costs.items()}
 
 
-def _run_round(
-    folder: Path, store: Store, client: HttpClient, environ: dict[str, str], files: FileSet, program: str, number: int
-) -> Iterator[tuple[str, Cost]]:
+def _run_round(home: Path, source: Path, files: FileSet, program: str, digests: dict[str, bytes]) -> dict[str, Cost]:
     command, remote = PROGRAMS[program]
-    source, fetched, first, second = folder / "source", folder / "fetched", f"first-{number}", f"second-{number}"
-    _write_files(source, files, number)
-    for bucket in (first, second):
-        client.call("PUT", bucket_path(bucket)).body()
-    client.close()
-    up = str(source), remote + first
-    for step, ends in zip(STEPS, (up, up, (up[1], str(fetched)), (up[1], remote + second)), strict=True):
-        yield step, _time_command([*command, *ends], environ, store)
-    digests = _digests(source)
-    copied = {entry.key: entry.size for entry in listings.list_objects(client, Name(second, ""))}
+    up, fetched = (str(source), f"{remote}first"), home / "fetched"
+    ends = up, up, (up[1], str(fetched)), (up[1], f"{remote}second")
+    with running_trilith_server(home, 1) as (store, _), HttpClient(store.access) as client:
+        for bucket in ("first", "second"):
+            client.call("PUT", bucket_path(bucket)).body()
+        client.close()
+        delayed = _delaying_relay(store.access.endpoint, files.round_trip_s)
+        with delayed if files.round_trip_s else nullcontext(store.access.endpoint) as endpoint:
+            environ = _environment(home, replace(store.access, endpoint=endpoint))
+            costs = {
+                step: _time_command([*command, *two], environ, store) for step, two in zip(STEPS, ends, strict=True)
+            }
+        copied = {entry.key: entry.size for entry in listings.list_objects(client, Name("second", ""))}
     if _digests(fetched) != digests or copied != dict.fromkeys(digests, files.size):
         raise Unavailable("BenchmarkFailed", f"{program} did not transfer all files correctly")
-    client.close()
-    shutil.rmtree(source)
-    shutil.rmtree(fetched)
-
-
-def _write_files(folder: Path, files: FileSet, seed: int) -> None:
-    generator = random.Random(seed)
-    for number in range(files.count):
-        file = folder / f"folder-{number // _FILES_PER_FOLDER:04}" / f"file-{number:06}.bin"
-        file.parent.mkdir(parents=True, exist_ok=True)
-        with file.open("wb") as opened:
-            for start in range(0, files.size, MIB):
-                opened.write(generator.randbytes(min(MIB, files.size - start)))
+    return costs
 
 
 def _digests(folder: Path) -> dict[str, bytes]:
