@@ -36,6 +36,8 @@ _EMPTY_BODIES: dict[type, Body] = {
     type(one): one for one in (Inline(b""), Parts(()), AssembledBody(b"", ()), DeleteMarker())
 }
 
+_INLINE_TAG = msgspec.msgpack.encode(Inline.__struct_config__.tag)
+
 
 class VersionHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A stored `Version` whose body and other large fields are left undecoded. Fields that old rows lack have the
@@ -72,6 +74,11 @@ class VersionHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def is_delete_marker(self) -> bool:
         """Whether this version is a delete marker."""
         return self.body == ENCODED_DELETE_MARKER
+
+    @property
+    def is_inline(self) -> bool:
+        """Whether the body is `Inline`, whose tag follows the one-byte header of its array."""
+        return memoryview(self.body)[1 : 1 + len(_INLINE_TAG)] == _INLINE_TAG
 
     def restore_expiry_ms(self, rows: Reader) -> int:
         """Return the time at which the version's restore from an archive expires, or 0 if no restore is active."""
@@ -148,4 +155,5 @@ def listed_object(rows: Reader, key: str, head: VersionHead, attributes: Version
         storage_class=head.storage_class_name,
         restored_until_ms=head.restore_expiry_ms(rows),
         attributes=attributes,
+        is_inline=head.is_inline,
     )

@@ -179,7 +179,7 @@ class HttpClient:
         self._connection: http.client.HTTPConnection | None = None
         self._server: Server | None = None
         self._received: http.client.HTTPResponse | None = None
-        self._confirmed: set[str] = set()
+        self._confirmed = access.confirmed_endpoints
         self._proxy: Proxy | None = None
 
     def __enter__(self) -> Self:

@@ -53,6 +53,8 @@ class ConnectionSettings:
     library."""
     advice_if_unreachable: Callable[[], str] | None = field(default=None, compare=False)
     """Returns the advice that is added to the message if no endpoint accepts a connection."""
+    confirmed_endpoints: set[str] = field(default_factory=set, compare=False)
+    """The endpoints that a client with these settings has confirmed, so that its other connections need not."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

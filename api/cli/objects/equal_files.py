@@ -10,14 +10,15 @@ import contextlib
 import hashlib
 import os
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+lazy import tempfile
 
 from api.client.names import with_trailing_slash
 from trilith._client import resume_state
 from trilith._client.names import Name
+from trilith._protocol.schema import ObjectEntry
 
 UNCHANGED_S_MIN = 300
 """How long a file must have been unchanged before its fingerprint is cached (not measured).
@@ -40,9 +41,15 @@ class SyncedFileCache:
         # before any file is read.
         self._settled_s = time.time() - UNCHANGED_S_MIN
 
-    def file_still_matches_object(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
-        """Return whether an earlier run found the file identical to this object, and neither has changed since."""
-        return _fingerprint(file_stat, key, etag) in self.known
+    def confirm_if_unchanged(self, file: str, entry: ObjectEntry) -> bool:
+        """Return whether an earlier run found the file identical to this readable object, and neither has changed
+        since. The fingerprint is then kept for the next run."""
+        if self.known and entry.unreadable is not True:
+            with contextlib.suppress(OSError):
+                if (fingerprint := _fingerprint(stat_for_fingerprint(file), entry.key, entry.etag)) in self.known:
+                    self.confirmed.add(fingerprint)
+                    return True
+        return False
 
     def record_file_matches_object(self, file_stat: os.stat_result, key: str, etag: str) -> None:
         """Record that a file is identical to an object. `file_stat` must be the file's status from before it was
@@ -51,13 +58,13 @@ class SyncedFileCache:
             self.confirmed.add(_fingerprint(file_stat, key, etag))
 
 
-def stat_for_fingerprint(file: Path) -> os.stat_result:
+def stat_for_fingerprint(file: Path | str) -> os.stat_result:
     """Return the file status to use for a fingerprint. On Windows, `stat` returns the creation time as ctime, and only
     `fstat` returns the change time."""
     if sys.platform == "win32":
-        with file.open("rb") as opened:
+        with open(file, "rb") as opened:
             return os.fstat(opened.fileno())
-    return file.stat()
+    return os.stat(file)
 
 
 @contextlib.contextmanager

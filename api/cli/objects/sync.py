@@ -237,7 +237,7 @@ def sync_to_bucket(
         file: Path, name: Name, entry: ObjectEntry | None, client: HttpClient, meter: ProgressMeter
     ) -> Steps[Change | None]:
         with refuse_unreadable_file():
-            if entry and (yield from _is_file_already_uploaded(client, target.bucket, entry, file, options, equal)):
+            if entry and (yield from _is_file_already_uploaded(client, target.bucket, entry, file, equal)):
                 return None
             if options.plan:
                 return "store", str(name), file.stat().st_size
@@ -251,8 +251,13 @@ def sync_to_bucket(
     ):
         transfers.expect(str(folder), sum(one.size for one in files), len(files))
         for relative, size in files:
+            entry = stored.take(prefix + relative)
+            if entry and not options.checksum and equal.confirm_if_unchanged(os.path.join(folder, relative), entry):
+                result.record(None)
+                progress.add(size)
+                continue
             file, name = folder / relative, Name(target.bucket, prefix + relative)
-            transfers.submit(str(file), size, partial(store, file, name, stored.take(name.key)), result.record)
+            transfers.submit(str(file), size, partial(store, file, name, entry), result.record)
         surplus = stored.take_surplus()
         if options.delete and not files and not result.skipped.errors and surplus:
             raise Refused(
@@ -396,13 +401,10 @@ def _upload_file(
 
 
 def _is_file_already_uploaded(
-    client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
+    client: HttpClient, bucket: str, entry: ObjectEntry, file: Path, equal: SyncedFileCache
 ) -> Steps[bool]:
     file_stat = stat_for_fingerprint(file)
-    if entry.unreadable is True or file_stat.st_size != entry.size:
-        return False
-    is_known = not options.checksum and equal.file_still_matches_object(file_stat, entry.key, entry.etag)
-    if not is_known and not (yield from comparison.has_same_content(client, bucket, entry, file)):
+    if not (yield from comparison.has_same_content(client, bucket, entry, file)):
         return False
     equal.record_file_matches_object(file_stat, entry.key, entry.etag)
     return True

@@ -21,15 +21,15 @@ import click
 
 from api.cli.output import SkippedObjects, affects_one_object
 from api.client.progress import ProgressMeter
-from api.client.removal import remove_objects
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 from trilith._client.batches import SMALL_BYTES, Batcher, Steps
 from trilith._client.http import HttpClient
 from trilith._client.multipart import LARGE_BYTES
 from trilith._client.names import Name
 from trilith._client.settings import ConnectionSettings
 from trilith._protocol.batches_schema import BYTES_MAX, REQUESTS_MAX
+lazy from api.client.removal import remove_objects
+lazy from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 
 JOBS = 16
 """The default number of files, or groups of small files, that are transferred at once."""

@@ -136,6 +136,8 @@ class Listing:
             return entries, set()
 
         def object_to_check(one: ListedObject | ListedVersion) -> ObjectName | None:
+            if isinstance(one, ListedObject) and one.is_inline:
+                return None
             which = VersionSelector(None if one.null else one.revision) if isinstance(one, ListedVersion) else None
             return ObjectName(bucket, one.key, which) if readability.may_have_chunks(one.size, one.etag) else None
 

@@ -101,6 +101,8 @@ class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     storage_class: str = STANDARD
     restored_until_ms: int = 0
     attributes: Version | None = None
+    is_inline: bool = False
+    """Whether the content is known to be stored in the metadata. Members of older releases never set this."""
 
 
 class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):

@@ -50,7 +50,7 @@ MEANINGS = """
 --force               | override a refusal | backup bucket disk host policy process recover resume standby sync target
 --from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
---jobs                | the number of transfers at a time               | cp export get import put sync
+--jobs                | the number of transfers at a time               | cp export get import put rm sync
 --json                | print JSON                                      | *
 --keep                | the number of saved states that stay            | backup bucket
 --key                 | a key of `trilith kms`                          | bucket cp put
@@ -75,7 +75,7 @@ MEANINGS = """
 --prefix              | only the keys of this folder                    | bucket lifecycle notification replication
 --public              | let everybody read the objects                  | share website
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
---quiet               | print only failures                             | cp get put sync
+--quiet               | print only failures                             | cp get mv put rm sync
 --quota               | the most bytes                                  | bucket user
 --quota-objects       | the most objects                                | bucket user
 --read                | verify the stored bytes                         | backup check replication

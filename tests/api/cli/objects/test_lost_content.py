@@ -119,3 +119,16 @@ async def test_an_import_copies_again_what_is_lost(versioned):
         done = await in_thread(run, source, target, "default")
         assert done.exit_code == 0, done.output
         assert [(await other.get(f"/objects/{key}")).body for key in "ab"] == [OLD, NEW]
+
+
+async def test_a_checked_listing_looks_up_no_object_that_is_stored_in_the_metadata(monkeypatch) -> None:
+    async def note(_meta, name, _chunk_keys):
+        looked_up.append(name.key)
+
+    looked_up = []
+    monkeypatch.setattr(readability, "_collect_chunk_keys", note)
+    async with commands() as (_, cluster):
+        await cluster.put("/objects/inline", bytes(cluster.config.limits.inline_bytes))
+        await cluster.put("/objects/chunked", bytes(cluster.config.limits.inline_bytes + 1))
+        await cluster.get("/objects", trilith_check_content="true")
+    assert looked_up == ["chunked"]

@@ -56,7 +56,7 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
         (("get", "box/a", "-"), answering(200, b"x"), "GET /buckets/box/objects/a?version=00ff"),
         (("stat", "box/a"), json_response(key="a"), "GET /buckets/box/objects/a?metadata=&version=00ff"),
         (("rm", "box/a"), answering(204), "DELETE /buckets/box/objects/a?version=00ff"),
-        (("cp", "box/a", "box/b"), json_response(key="b"), "PUT /buckets/box/objects/b"),
+        (("cp", "box/a", "box/b"), json_response(bucket="box", key="b"), "PUT /buckets/box/objects/b"),
     ]:
         first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] if words[0] in ("cp", "rm") else []
         with scripted(*[step] * (1 + len(first))) as script:
