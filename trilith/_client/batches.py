@@ -12,6 +12,7 @@ import secrets
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
@@ -90,18 +91,14 @@ class Batcher:
             return alone
         try:
             with self._long_batches if len(requests) > REQUESTS_MAX // 4 else nullcontext():
-                response = client.call(
-                    "POST", PATH, headers={"Content-Type": CONTENT_TYPE}, body=lambda: io.BytesIO(body), size=len(body)
-                )
-                responses = _decode_responses(response.body())
-        except TrilithError as error:
-            if isinstance(error, Refused) or error.code == "SlowDown":  # an older server, a standby or a rate limit
-                self.is_enabled = False
-                return alone
-            if error.code != "BrokenBody":
+                headers, source = {"Content-Type": CONTENT_TYPE}, partial(io.BytesIO, body)
+                response = client.call("POST", PATH, headers=headers, body=source, size=len(body), buffered=True)
+            responses = _decode_responses(response.body())
+        except (Refused, Unavailable) as error:
+            if isinstance(error, Unavailable) and error.code != "SlowDown":
                 raise
-            client.close()
-            return [BatchedResponse(503, {"x-error-code": "OutcomeUnknown"}, b"")] * len(requests)
+            self.is_enabled = False  # an older server, a standby or a rate limit
+            return alone
         except msgspec.DecodeError as error:
             raise Corrupt("BadAnswer", f"the response to a batch cannot be decoded: {error}") from error
         if len(responses) != len(requests):

@@ -16,6 +16,7 @@ from trilith._client.batches import SMALL_BYTES
 from trilith._client.http import HttpClient
 from trilith._client.multipart import LARGE_BYTES
 from trilith._client.settings import ConnectionSettings
+from trilith._protocol.batches_schema import BatchedResponse
 
 TIMEOUT_S = 60
 
@@ -174,18 +175,16 @@ async def test_small_files_travel_in_batches_if_the_server_has_them(tmp_path, mo
         assert [name for name in batched if batched[name]] == [name for name in single if single[name]]
 
 
-async def test_a_batch_whose_response_is_lost_stores_each_file_once(tmp_path, monkeypatch):
-    def lose_response(client, method, path, **options):
-        response = call(client, method, path, **options)
-        if path == batches.PATH:
-            response.body()
-            raise Unavailable("BrokenBody", "the download was interrupted")
-        return response
+async def test_a_write_with_an_unknown_outcome_in_a_batch_is_repeated_without_a_second_effect(tmp_path, monkeypatch):
+    contents, decode = write_files(tmp_path, 6), batches._decode_responses
 
-    contents, call = write_files(tmp_path, 6), HttpClient.call
+    def lose_outcomes(body):
+        unknown = BatchedResponse(503, {"x-error-code": "OutcomeUnknown"}, b"")
+        return [unknown if one.status == 201 else one for one in decode(body)]
+
     async with commands() as (trilith, cluster):
         await cluster.done("PUT", "/buckets/default/versioning", {"versioning": "enabled"})
-        monkeypatch.setattr(HttpClient, "call", lose_response)
+        monkeypatch.setattr(batches, "_decode_responses", lose_outcomes)
         await trilith("cp", "-r", "--jobs=2", str(tmp_path), "s3://default")
         versions = (await cluster.get("/buckets/default/versions")).json["versions"]
         assert [one["key"] for one in versions] == sorted(contents)
