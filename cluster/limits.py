@@ -292,7 +292,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """Replaces `horizon_s` while a disk is nearly full. Uploads then renew their chunks 4 times within this period."""
     upload_abandoned_s: float = 604800.0
     lifecycle_day_s: float = 86400.0
-    """Length of a day in lifecycle rules, for tests; at least 0.1 s. Object locks use real days."""
+    """Length of a day in lifecycle rules and archive restores, for tests; at least 0.1 s. Locks use real days."""
     feed_retention_s: float = 604800.0
     """How long a change feed keeps changes that all its targets have received."""
     late_acks_s: float = 0.2

@@ -25,7 +25,8 @@ class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     """Settings for connections to external services."""
 
     proxy: str = ""
-    """The HTTP proxy: `http://[USER:PASSWORD@]HOST:PORT`."""
+    """The HTTP proxy for S3 targets, webhooks, NATS, AMQP, Redis, Vault, OpenID Connect issuers and traces:
+    `http://[USER:PASSWORD@]HOST:PORT`."""
     no_proxy: tuple[str, ...] = ()
     """Destinations that bypass the proxy: hosts, `HOST:PORT`, domains, and networks (for URLs with an IP address)."""
     ca_folder: str = ""

@@ -1,5 +1,6 @@
 """A bucket changes from replicas to 4+2 and back, is encrypted, and moves to another class by a rule, under load and
-with kills: no read fails, and no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content in the soak."""
+with kills: no read fails, and no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content in the soak.
+For 5120, `TMPDIR` needs 40 GiB of free space."""
 
 import http.client
 import os

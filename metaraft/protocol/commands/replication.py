@@ -110,7 +110,7 @@ class RequeueKey(Command[Done], frozen=True, tag="recheck_key"):
 
 class RequestLinkCheck(Command[Done], frozen=True, tag="ask_links"):
     """Request that the steward checks the replication targets of a bucket, and retries the failed versions immediately.
-    Refused: NoSuchBucket."""
+    The request is answered once every steward has checked. Refused: NoSuchBucket."""
 
     bucket: str
 
