@@ -145,7 +145,7 @@ class ApiConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     host: str = "localhost"
     """The name or address of the host that runs the node."""
     tls_cert: str = ""
-    """A PEM file with the certificate that turns on HTTPS for both ports."""
+    """A PEM file with the certificate that turns on HTTPS for both ports. A renewed file needs no restart."""
     tls_key: str = ""
     """A PEM file with the private key of `tls_cert`."""
     insecure_listen: bool = False

@@ -15,7 +15,8 @@ rules ensure that:
    restart, the originals of finished copies are removed before anything else is copied.
 5. Damage needs no space beyond the plan. If one version of a key cannot be copied, MinIO keeps that version and the
    key's metadata file, and the data folders of the copied versions are removed. Only the small versions that MinIO
-   stores inside the metadata file remain in both stores.
+   stores inside the metadata file remain in both stores. If the dry run lists a version, or a lock or a header cannot
+   be migrated, MinIO keeps all versions of the key.
 6. A file that cannot be removed stays on its drive, and the move continues.
 
 The plan cannot foresee that a drive fails, that another program fills a drive, or that a snapshot is taken during the
