@@ -138,7 +138,7 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     switch_to_folder_owner(paths)
     if arguments.plan:
         return _preview_layout(given, paths, choices, for_takeover)
-    create = partial(_create_cluster, spec, key, choices)
+    create, is_new = partial(_create_cluster, spec, key, choices), not any(map(has_cluster, paths))
     if for_takeover is not None and arguments.standby and not any(map(os.path.exists, paths)):
         raise Refused("FolderNotEmpty", "the folders contain MinIO's data; give a standby empty folders")
     if for_takeover is not None and not arguments.standby:
@@ -161,7 +161,7 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
         if len(working) == len(paths) >= 3 and not is_reachable_by_other_hosts(config):
             config = _move_members_to_distinct_folders(config, working)
         folders.refresh(trusts_base=True)
-        empty, others = find_subfolders_not_made_by_cluster(config, working)
+        empty, others = find_subfolders_not_made_by_cluster(config, working, is_new=is_new)
         _warn_about_hidden_clusters(config, working)
         _print_startup_warnings(
             config,

@@ -166,9 +166,14 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
             return
 
 
-def find_subfolders_not_made_by_cluster(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+def find_subfolders_not_made_by_cluster(
+    config: Config, folders: Sequence[Path], *, is_new: bool
+) -> tuple[list[Path], list[Path]]:
     """Return the subfolders that the cluster did not create, in two lists: the empty subfolders that can become
-    buckets, and all others. Subfolders next to `.minio.sys` belong to MinIO, and are omitted."""
+    buckets, and all others. Subfolders next to `.minio.sys` belong to MinIO, and are omitted.
+
+    The folder of the audit log can be empty too. It is the user's only if the server `is_new`, and so has never run.
+    """
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
     own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
@@ -179,13 +184,15 @@ def find_subfolders_not_made_by_cluster(config: Config, folders: Sequence[Path])
         for one in sorted(folder.glob("*/")):
             if _CLUSTER_SUBFOLDER_NAME.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
                 continue
+            is_audit_folder = one == folder / config.audit.directory
             if (
-                bucket_name_error(one.name, like_minio=True) is None
+                (is_new or not is_audit_folder)
+                and bucket_name_error(one.name, like_minio=True) is None
                 and os.access(one, os.R_OK)
                 and not any(one.iterdir())
             ):
                 empty.append(one)
-            elif one != folder / config.audit.directory:
+            elif not is_audit_folder:
                 others.append(one)
     return empty, others
 

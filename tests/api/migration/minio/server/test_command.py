@@ -301,12 +301,21 @@ def test_settings_and_the_certificate_come_and_go_with_their_sources():
     assert config() == before
 
 
-def test_only_empty_folders_of_the_user_become_buckets():
-    for name in ("photos", "Bad_Name", "full/of", ".cache", "lost+found"):
+def test_only_empty_folders_of_the_user_become_buckets(monkeypatch):
+    made = []
+
+    def find(*folders, **options):
+        found = find_subfolders_not_made_by_cluster(*folders, **options)
+        made.append([[one.name for one in kind] for kind in found])
+        return found
+
+    monkeypatch.setattr(command, "find_subfolders_not_made_by_cluster", find)
+    for name in ("photos", "audit", "Bad_Name", "full/of", ".cache", "lost+found"):
         Path("d", name).mkdir(parents=True)
     run()
-    found = find_subfolders_not_made_by_cluster(config(), expand_folder_arguments(["d"]))
-    assert [[one.name for one in folders] for folders in found] == [["photos"], ["Bad_Name", "full"]]
+    assert made.pop() == [["audit", "photos"], ["Bad_Name", "full"]]
+    run()
+    assert made.pop() == [["photos"], ["Bad_Name", "full"]], "from now on, `audit` is the folder of the audit log"
 
 
 def test_a_new_cluster_takes_copies_that_its_disks_can_keep():
