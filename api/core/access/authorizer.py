@@ -447,12 +447,8 @@ class Authorizer:
             if decision.allowed:
                 return revision
             if fresh:
-                past = (
-                    f"; reading a snapshot alias also needs {READ_SNAPSHOTS}, which the permission `past` grants"
-                    if check.alias
-                    else ""
-                )
-                raise missing or access_denied_error(call.principal, f"do {check.action.removeprefix('s3:')}", past)
+                hint = _denial_hint(check, call.principal.caller, decision)
+                raise missing or access_denied_error(call.principal, f"do {check.action.removeprefix('s3:')}", hint)
             fresh = True
 
     async def _resolve_snapshot_alias(self, check: Check, call: Call) -> Check:
@@ -705,6 +701,15 @@ class Authorizer:
         """Return the canonical id of the account that owns an object, assuming that the bucket does not enforce
         BucketOwnerEnforced."""
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
+
+
+def _denial_hint(check: Check, caller: Caller, decision: Decision) -> str:
+    """Return the likely cause of a denial, as the end of its message. It reveals nothing about the bucket."""
+    if check.alias:
+        return f"; reading a snapshot alias also needs {READ_SNAPSHOTS}, which the permission `past` grants"
+    if check.action == "s3:ListBucket" and decision.by == "nothing" and "s3:prefix" in caller.condition_keys:
+        return "; with a permission for one folder, name that folder with its final slash"
+    return ""
 
 
 def _acl_of_new_object(caller: Caller, rules: Rules) -> Acl:

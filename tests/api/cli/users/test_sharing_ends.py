@@ -151,6 +151,16 @@ async def test_a_user_can_neither_move_sharing_nor_end_it_outside_the_own_folder
         assert await team.grants() == {"ann": ["photos/docs/"], "cat": ["photos/other/"]}
 
 
+async def test_a_user_of_one_folder_is_told_how_to_list_it(monkeypatch):
+    async with running_team(monkeypatch) as team:
+        for name, permissions, has_hint in (("ben", "read,list", True), ("cat", "read", False)):
+            user = await team.add_user(name, "photos/docs/team/", permissions)
+            key = {"authorization": f"Bearer {':'.join(user.values())}"}
+            response = await team.site.send("GET", "/objects", None, key=key)
+            assert response.status == 403
+            assert ("name that folder with its final slash" in response.json["message"]) == has_hint
+
+
 async def test_permissions_never_move_to_earlier_content_or_another_bucket(monkeypatch):
     async with running_team(monkeypatch) as team:
         await team.trilith("bucket", "set", "photos", "--versioning")
