@@ -53,7 +53,7 @@ _CALLER_VARIABLE = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
 plain text."""
 
 _APPLIES_TO_USERS_WARNING = (
-    "users get with their access keys what the policy makes public, and see the bucket in their bucket lists, "
+    "what the policy makes public is also open to every user's access key, and every user sees the bucket's name, "
     "whereas MinIO applies the policy only to anonymous requests"
 )
 
@@ -98,7 +98,7 @@ def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]
             [str(each) for one in statements if one.get("Effect") == "Allow" for each in as_list(one.get("Action"))]
         )
         if any(current in allowed and version not in allowed for current, version in VERSION_ACTIONS.items()):
-            lines.append("it makes only current versions public")
+            lines.append("only the current versions of objects are public")
         if has_deny_statement({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
             statements = [*map(_restrict_to_anonymous_requests, statements)]
         elif statements:

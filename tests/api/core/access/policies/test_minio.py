@@ -223,7 +223,7 @@ def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
     given = text(rule("s3:GetObject", "x-logs/*", Principal={"AWS": ["*"]}))
     document, lines = import_bucket_policy(given, "x-logs")
     assert document == given
-    assert "users get with their access keys what the policy makes public" in " ".join(lines)
+    assert "what the policy makes public is also open to every user's access key" in " ".join(lines)
 
 
 def test_an_import_removes_an_action_on_versions_that_minio_ignores():
