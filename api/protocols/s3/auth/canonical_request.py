@@ -19,12 +19,12 @@ SIGNATURE_PARAMETER = b"X-Amz-Signature"
 """The only query parameter that a signature does not cover."""
 
 _SPACES = re.compile(r"[ \t]+")
-_PLAIN_PATH = re.compile(rb"[A-Za-z0-9/_.~-]+")
 _UNRESERVED = rb"[A-Za-z0-9_.~-]"
 _ESCAPE = rb"%(?!2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E)[0-9A-F]{2}"  # of any byte that is not unreserved
 _PARAMETER = rb"%b++(?:=(?:%b++|%b)*+)?" % (_UNRESERVED, _UNRESERVED, _ESCAPE)
+_CANONICALLY_ENCODED_PATH = re.compile(rb"(?:%b++|/|(?!%%2F)%b)++" % (_UNRESERVED, _ESCAPE))
 _CANONICALLY_ENCODED_QUERY = re.compile(rb"%b(?:&%b)*+" % (_PARAMETER, _PARAMETER))
-_VISIBLE = bytes(range(0x21, 0x7F))
+_VISIBLE = bytes(range(0x21, 0x7F)).decode()  # `quote_from_bytes` is slow if `safe` is bytes
 
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
@@ -77,8 +77,8 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     """Return all canonical forms of a request. The signature must match one of them."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    # If no character needs percent-encoding, the path has only one canonical form.
-    paths = (request.path.decode(),) if _PLAIN_PATH.fullmatch(request.path) else canonical_paths(request.path)
+    is_canonical = _CANONICALLY_ENCODED_PATH.fullmatch(request.path)  # as all SDKs send it
+    paths = (request.path.decode(),) if is_canonical else canonical_paths(request.path)
     queries = canonical_queries(request.query) if request.query else ("",)
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in paths for query in queries]
 

@@ -2,13 +2,14 @@
 
 import hashlib
 from copy import replace
+from itertools import product
 from urllib.parse import quote
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.protocols.s3.auth.canonical_request import canonical_queries
+from api.protocols.s3.auth.canonical_request import canonical_paths, canonical_queries, canonical_requests
 from api.protocols.s3.auth.claims import ClaimV4
 from api.protocols.s3.auth.payload import ChunkedPayload, HashedPayload, UnsignedPayload
 from api.protocols.s3.auth.signature import parse
@@ -319,3 +320,9 @@ def test_a_query_that_needs_no_encoding_has_the_canonical_forms_of_any_other(que
 def test_only_the_escapes_of_reserved_bytes_stay_in_a_canonical_query() -> None:
     for byte in range(256):
         assert canonical_queries(b"a=%%%02X" % byte)[0] == f"a={quote(bytes([byte]), safe='')}"
+
+
+def test_a_path_has_the_same_canonical_forms_whether_or_not_it_needs_encoding() -> None:
+    for byte, form in product(range(256), (b"/a%%%02X", b"/%%%02x/b", b"/a%c")):
+        forms = canonical_requests(replace(GET_OBJECT, path=form % byte, query=b""), ["host"], "")
+        assert tuple(one.split("\n")[1] for one in forms) == canonical_paths(form % byte)
