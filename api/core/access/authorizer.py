@@ -30,7 +30,7 @@ from api.core.access.encryption import ENCRYPTION_KEYS, upload_condition_keys, w
 from api.core.access.identities import BUCKET_TAGS, bucket_rules, decode_bucket_tags
 from api.core.access.keyring import Keyring
 from api.core.access.policies.acl import DELETE_ACTIONS, owner_of_new_object
-from api.core.access.policies.actions import ACTIONS, READ_SNAPSHOTS
+from api.core.access.policies.actions import READ_SNAPSHOTS
 from api.core.access.policies.condition_keys import (
     condition_key_depends_on_client,
     key_applies_to_action,
@@ -39,7 +39,7 @@ from api.core.access.policies.condition_keys import (
 from api.core.access.policies.decision import UPLOAD_INITIATOR_ACTIONS, Caller, Decision, StoredObject, decide
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy
-from api.core.access.policies.folders import decide_access_to_key_prefix, decide_for_all_keys
+from api.core.access.policies.folders import LISTING_ACTIONS, decide_access_to_key_prefix, decide_for_all_keys
 from api.core.access.policies.listings import OBJECT_READ_ACTIONS, decide_if_caller_may_list_key
 from api.core.access.policies.statements import Statement
 from api.core.access.principal import (
@@ -165,7 +165,8 @@ class Authorizer:
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
         decide_for, revision = partial(self._authorize_check, check), self._meta.access_revision
-        if not (key and not is_folder and self._allow_by_bucket_wide_decision(check, call, revision)):
+        may_be_wide = not is_folder and (key or (action in LISTING_ACTIONS and not new))
+        if not (may_be_wide and self._allow_by_bucket_wide_decision(check, call, revision)):
             revision = await decide_for(call)
         call.authorization.add_decision(self._meta, decide_for, revision)
         for row in call.rows.values():
@@ -183,11 +184,7 @@ class Authorizer:
             return False
         wide = self._bucket_wide.get(asked := (id(caller := principal.caller), action, name))
         if wide is None or wide.revision != revision or wide.bucket is not self._buckets.get(name):
-            if (
-                name.endswith(ALIAS_SUFFIX)
-                or ACTIONS[action] != "object"
-                or (known := self._cached_bucket_rules(name, call)) is None
-            ):
+            if name.endswith(ALIAS_SUFFIX) or (known := self._cached_bucket_rules(name, call)) is None:
                 return False
             if len(self._bucket_wide) >= _CACHE_MAX:
                 self._bucket_wide.clear()
@@ -197,7 +194,8 @@ class Authorizer:
         if wide.allowed is None:
             return False
         call.authorization.subjects.update(principal.subjects, wide.subjects)
-        call.notes.record_decision(action, f"arn:aws:s3:::{name}/{check.key}", wide.allowed, allowed=True)
+        arn = f"arn:aws:s3:::{name}" if action in LISTING_ACTIONS else f"arn:aws:s3:::{name}/{check.key}"
+        call.notes.record_decision(action, arn, wide.allowed, allowed=True)
         self._record_bucket(check, call, wide.bucket)
         return True
 
@@ -335,7 +333,9 @@ class Authorizer:
                 await self._authorize_check(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
                 return
         if error.code in MISSING_OBJECT_CODES:
-            await self._authorize_check(Check("s3:ListBucket", bucket, "", context, listed=key), call)
+            check = Check("s3:ListBucket", bucket, "", context, listed=key)
+            if not self._allow_by_bucket_wide_decision(check, call, self._meta.access_revision):
+                await self._authorize_check(check, call)
 
     async def authorize_any_of_actions(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
         """Check that the caller may perform at least one of the actions on some object of the bucket, or on anything if

@@ -15,7 +15,7 @@ _IMPOSSIBLE_SUFFIX = "\0" * KEY_BYTES_MAX
 """An object key suffix that no real key has. A policy pattern can only match it with a `*`, which then also matches
 every other suffix that is long enough for the pattern's `?`."""
 
-_LISTING_ACTIONS = frozenset({"s3:ListBucket", "s3:ListBucketVersions"})
+LISTING_ACTIONS = frozenset({"s3:ListBucket", "s3:ListBucketVersions"})
 
 
 def decide_access_to_key_prefix(
@@ -50,7 +50,8 @@ def decide_access_to_key_prefix(
 
 
 def decide_for_all_keys(caller: Caller, action: str, name: str, bucket: Bucket) -> Decision | None:
-    """Return the decision that `decide` gives for an action on any object of the bucket `name`, in any request.
+    """Return the decision that `decide` gives in any request for an action on any object of the bucket `name`, or for
+    one of the `LISTING_ACTIONS` on that bucket.
 
     Return None if the decision, or the rule that makes it, may depend on the key, the object or a condition.
     """
@@ -58,15 +59,17 @@ def decide_for_all_keys(caller: Caller, action: str, name: str, bucket: Bucket) 
     statements = [one for policy in policies for one in policy.statements]
     if bucket.policy is not None:
         statements += [one for one in bucket.policy.statements if one.covers_principal(caller.principal_names)]
-    if bucket.needs_object_owner_and_acl(action) or not all(
-        _applies_to_all_keys_or_none(one, prefix) for one in statements if action in one.actions
-    ):
+    statements = [one for one in statements if action in one.actions]
+    if bucket.needs_object_owner_and_acl(action) or any(one.keys for one in statements):
         return None
-    return decide(caller, action, prefix + "key", {}, bucket)
+    if action in LISTING_ACTIONS:
+        return decide(caller, action, prefix[:-1], {}, bucket)
+    is_uniform = ACTIONS[action] == "object" and all(_applies_to_all_keys_or_none(one, prefix) for one in statements)
+    return decide(caller, action, prefix + "key", {}, bucket) if is_uniform else None
 
 
 def _applies_to_all_keys_or_none(statement: Statement, arn_prefix: str) -> bool:
-    if statement.keys or statement.arns is not None:
+    if statement.arns is not None:
         return False
     return not statement.resources.may_match_prefix(arn_prefix, None) or any(
         one.endswith("*") and arn_prefix.startswith(one[:-1]) for one in statement.written_resources
@@ -97,7 +100,7 @@ def find_statements_that_open_folder(bucket: Bucket, name: str, folder: str) -> 
     denied = frozenset[str]().union(
         *(one.actions for one in denials if one.applies(f"{arn}/{folder}{_IMPOSSIBLE_SUFFIX}", {}))
     )
-    listing = _LISTING_ACTIONS.difference(*(one.actions for one in denials if one.applies(arn, {})))
+    listing = LISTING_ACTIONS.difference(*(one.actions for one in denials if one.applies(arn, {})))
 
     def opens(one: Statement) -> bool:
         if any(ACTIONS[action] == "object" for action in one.actions - denied) and may_cover(one, f"{arn}/{folder}"):

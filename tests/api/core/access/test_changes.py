@@ -308,16 +308,15 @@ async def test_a_reused_decision_records_what_a_new_one_does_while_the_rules_cha
     async def outcome(process, principal, action, bucket):
         call = Call(principal, trio.current_time() + 5, "t")
         try:
-            await process.authorizer.require(action, bucket, "key", call, Context())
-            await read(meta, GetSpace(), call)
+            await process.authorizer.require(action, bucket, "" if "List" in action else "key", call, Context())
+            await read(process.meta, GetSpace(), call)
         except TrilithError as error:
             return error.code
         return call.notes, call.admitted, call.owners, call.guest_in, call.authorization.subjects
 
     reused = Counter[bool]()
     for seed in range(3):
-        draw, meta = Random(seed), prepared()
-        process, plain = Process(meta), Process(meta)
+        draw, process, plain = Random(seed), Process(prepared()), Process(prepared())
         plain.authorizer._allow_by_bucket_wide_decision = lambda *_: False
         allow = process.authorizer._allow_by_bucket_wide_decision
         process.authorizer._allow_by_bucket_wide_decision = lambda *given, allow=allow: (
@@ -327,9 +326,10 @@ async def test_a_reused_decision_records_what_a_new_one_does_while_the_rules_cha
             name, bucket = draw.choice(USERS), draw.choice(BUCKETS)
             keys = [await one.keyring.find(f"AK{name}", deadline=trio.current_time() + 5) for one in (process, plain)]
             principals = [ANONYMOUS if None in keys else key.principal for key in keys]
-            action = draw.choice(("s3:GetObject", "s3:PutObject"))
+            action = draw.choice(("s3:GetObject", "s3:PutObject", "s3:ListBucket"))
             if draw.random() < 0.2:  # between authentication and authorization, and unknown to both processes
-                meta.state.do(random_change(draw))
+                process.meta.state.do(change := random_change(draw))
+                plain.meta.state.do(change)
             found = await outcome(process, principals[0], action, bucket)
             assert found == await outcome(plain, principals[1], action, bucket), seed
     assert reused[True] > 100
