@@ -20,7 +20,6 @@ from chunkd.protocol.chunk_format import (
     chunk_mismatch_reason,
     covering_block_range,
     decode_header,
-    first_corrupt_block,
 )
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.protocol.messages import CALL_BYTES_MAX, Place
@@ -58,11 +57,7 @@ class CachedFiles:
         self, space: int, chunk_id: bytes, offset: int, length: int, buffer: memoryview, *, is_encrypted: bool
     ) -> memoryview | None:
         """Read and verify as much of the start of a chunk's byte range as fits into `buffer`, whose size is a multiple
-        of the block size. Return None on a cache miss.
-
-        An encrypted chunk is always verified by its BLAKE3 hashes, never by the faster XXH3 fingerprints, because only
-        the hashes protect it against forgery.
-        """
+        of the block size. Return None on a cache miss."""
         location = self._hash_lists.location_of(chunk_id)  # a location is cached only together with the hash list
         try:
             fd = self._disk.open_nowait(location[0]) if location else self._open_chunk_file(space, chunk_id)
@@ -76,11 +71,9 @@ class CachedFiles:
                 self._disk.close(fd)
         except OSError, Corrupt:
             return None
-        if is_encrypted:
-            wrong = first_corrupt_block(blocks, hashes, start // BLOCK_BYTES)
-        else:
-            known = self._hash_lists.fingerprints
-            wrong = known.first_corrupt_block(chunk_id, chunk_bytes, blocks, hashes, start // BLOCK_BYTES)
+        wrong = self._hash_lists.fingerprints.first_corrupt_block(
+            chunk_id, chunk_bytes, blocks, hashes, start // BLOCK_BYTES, is_encrypted=is_encrypted
+        )
         return blocks[offset - start : offset - start + length] if wrong is None else None
 
     def may_have(self, chunk_id: bytes, chunk_bytes: int) -> bool:

@@ -352,14 +352,14 @@ class ChunkClient:
         buffer: memoryview | None = None,
         background: bool = False,
         on_bytes: OnBytes | None = None,
-        by_fingerprints: bool = False,
+        is_encrypted: bool | None = None,
     ) -> AsyncGenerator[VerifiedPieces]:
         """Read a range of a chunk, and yield an iterator over its verified pieces (see `VerifiedPieces`).
 
         If a `buffer` of at least one block is given, the pieces are stored in it, so the last piece stays valid after
         the context exits. The context may be exited at any point. `on_bytes` counts the bytes of a transfer before they
-        are verified. With `by_fingerprints`, a transfer uses and records the fingerprints of its blocks, so that only
-        the first read of a block hashes it; an encrypted chunk must not be read that way.
+        are verified. If `is_encrypted` is given, a transfer uses and records the fingerprints of its blocks, so that
+        only the first read of a block hashes it.
 
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed) and
         Unavailable.
@@ -375,7 +375,7 @@ class ChunkClient:
             )
             return
         async with self._open_range(
-            chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes, by_fingerprints
+            chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes, is_encrypted
         ) as pieces:
             yield pieces
 
@@ -495,7 +495,7 @@ class ChunkClient:
         own: memoryview | None,
         background: bool,
         on_bytes: OnBytes | None,
-        by_fingerprints: bool,
+        is_encrypted: bool | None,
     ) -> AsyncGenerator[VerifiedPieces]:
         async with AsyncExitStack() as transfer:
 
@@ -529,8 +529,13 @@ class ChunkClient:
                     self._borrow_buffer(end - start) if own is None else nullcontext(truncate_to_blocks(own)) as buffer
                 ):
                     verify = (
-                        partial(self._hash_lists.fingerprints.first_corrupt_block, chunk_id, chunk_length)
-                        if by_fingerprints
+                        partial(
+                            self._hash_lists.fingerprints.first_corrupt_block,
+                            chunk_id,
+                            chunk_length,
+                            is_encrypted=is_encrypted,
+                        )
+                        if is_encrypted is not None
                         else None
                     )
                     pieces = VerifiedPieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end, verify)

@@ -4,13 +4,20 @@ verifying their cryptographic hashes.
 Once a block has matched the hash list of its chunk, its bytes get a fingerprint: their 128-bit XXH3, with a random
 seed. A later read with the same fingerprint has therefore returned the same block. Fingerprints are kept only in
 memory, for the most recently used chunks. A block with no fingerprint, or a different one, is verified by its hash.
+
+An encrypted chunk must also resist forgery by whoever can write to a drive, which XXH3 does not promise. Its
+fingerprints are GMAC tags under a random key (NIST SP 800-38D), which are three times as fast as the hashes. The tags
+never leave the process, so GHASH acts as a universal hash, and the constant nonce reveals nothing.
 """
 
+import hmac
 import secrets
 from collections import OrderedDict
-from collections.abc import Buffer
+from collections.abc import Buffer, Callable
+from functools import cache, partial
 
 from xxhash import xxh3_128_digest
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from chunkd.protocol.chunk_format import block_count, first_corrupt_block
 from cluster.limits import BLOCK_BYTES, MIB
@@ -37,6 +44,15 @@ def fingerprints_of(data: Buffer) -> bytes:
     return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], _SEED) for at in range(0, len(view), BLOCK_BYTES)])
 
 
+def _unforgeable_fingerprints_of(view: memoryview) -> bytes:
+    return b"".join(map(_gmac(), [view[at : at + BLOCK_BYTES] for at in range(0, len(view), BLOCK_BYTES)]))
+
+
+@cache
+def _gmac() -> Callable[[memoryview], bytes]:
+    return partial(AESGCM(secrets.token_bytes(32)).encrypt, bytes(12), b"")
+
+
 class Fingerprints:
     """An LRU cache of the fingerprints (fast checksums) of verified blocks, keyed by chunk id."""
 
@@ -46,15 +62,12 @@ class Fingerprints:
         self._bytes = 0
 
     def first_corrupt_block(
-        self, chunk_id: bytes, length: int, blocks: memoryview, hashes: bytes, first: int
+        self, chunk_id: bytes, length: int, blocks: memoryview, hashes: bytes, first: int, *, is_encrypted: bool
     ) -> int | None:
         """Verify blocks like `chunk_format.first_corrupt_block`, but by their fingerprints if these are known, and
-        remember the fingerprints of intact blocks. `length` is the chunk's size.
-
-        Never use it for an encrypted chunk, because only the hashes protect against forgery.
-        """
-        found = fingerprints_of(blocks)
-        if found == self.get(chunk_id, first, first + len(found) // FINGERPRINT_BYTES):
+        remember the fingerprints of intact blocks. `length` is the chunk's size."""
+        found = _unforgeable_fingerprints_of(blocks) if is_encrypted else fingerprints_of(blocks)
+        if hmac.compare_digest(found, self.get(chunk_id, first, first + len(found) // FINGERPRINT_BYTES)):
             return None
         if (wrong := first_corrupt_block(blocks, hashes, first)) is None:
             self.add(chunk_id, length, first, found)

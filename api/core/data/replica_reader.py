@@ -302,7 +302,7 @@ class ReplicaReader:
                     space=self._context.space,
                     buffer=self._buffer,
                     on_bytes=self._context.read_timeouts.record_received_bytes,
-                    by_fingerprints=not self._context.is_encrypted,
+                    is_encrypted=self._context.is_encrypted,
                 ) as pieces:
                     first = True
                     while self.offset < self._end:

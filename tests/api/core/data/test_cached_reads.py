@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -13,6 +14,7 @@ from api.core.data.buffers import Buffer
 from api.runtime.http.ranges import Span
 from chunkd.protocol import cached_files, fingerprints
 from chunkd.protocol.cached_files import CachedFiles, folder_for_cached_reads
+from chunkd.protocol.chunk_format import hash_blocks
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.transfers import Transfers
 from cluster.disk import Disk
@@ -102,13 +104,12 @@ async def test_a_download_gives_up_its_buffer_for_a_stall_and_for_others(tmp_pat
 
 
 @pytest.mark.usefixtures("asked")
-async def test_only_the_right_file_yields_bytes_and_encrypted_blocks_are_always_hashed(tmp_path, monkeypatch):
+async def test_only_the_right_file_yields_bytes_and_encrypted_blocks_never_rest_on_xxh3(tmp_path, monkeypatch):
     async with stored(tmp_path) as (w, found, data):
         (chunk_id,), buffer = found.holders, memoryview(bytearray(BLOCK_BYTES))
         files = CachedFiles(folder := w.clients[0].cached_files._folder, HashListCache())
-        monkeypatch.setattr(cached_files, "first_corrupt_block", hashed := Mock(wraps=cached_files.first_corrupt_block))
-        monkeypatch.setattr(fingerprints, "first_corrupt_block", hashed)
-        for is_encrypted, count in ((False, 1), (False, 1), (True, 2)):
+        monkeypatch.setattr(fingerprints, "first_corrupt_block", hashed := Mock(wraps=fingerprints.first_corrupt_block))
+        for is_encrypted, count in ((False, 1), (False, 1), (True, 2), (True, 2)):
             assert files.read(1, chunk_id, 5, MIB, buffer, is_encrypted=is_encrypted) == data[5:BLOCK_BYTES]
             assert hashed.call_count == count
         assert files.read(1, chunk_id, SIZE - 1, 2, buffer, is_encrypted=False) is None
@@ -223,3 +224,16 @@ async def test_a_packed_chunk_that_this_process_has_stored_needs_no_daemon_at_al
         await all_returned(w)
         assert await w.fetch(w.found_now(found)) == data
         assert not asked_small
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_known_fingerprints_find_the_same_corrupt_block_as_the_hashes(is_encrypted):
+    blocks, known = memoryview(bytearray(random_bytes(2 * BLOCK_BYTES + 5))), fingerprints.Fingerprints()
+    verify = partial(
+        known.first_corrupt_block, b"id", len(blocks), blocks, hash_blocks(blocks), 0, is_encrypted=is_encrypted
+    )
+    for at in (0, BLOCK_BYTES, len(blocks) - 1):
+        assert verify() is None
+        blocks[at] ^= 1
+        assert verify() == verify() == at // BLOCK_BYTES
+        blocks[at] ^= 1
