@@ -94,7 +94,8 @@ class Response:
     body_bytes_max = math.inf
     _body: bytes | None = None
 
-    def __init__(self, response: http.client.HTTPResponse, key: RequestKey | None = None) -> None:
+    def __init__(self, response: http.client.HTTPResponse, key: RequestKey | None, *, is_write: bool) -> None:
+        self._is_write = is_write
         self._key = key if ENCRYPTED in response.headers else None
         self.status = response.status
         self.headers = response.headers
@@ -106,18 +107,23 @@ class Response:
         return retry_after_s(self.headers.get("Retry-After", ""))
 
     def iter_pieces(self, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
-        """Yield the body in pieces. Raises Unavailable (BrokenBody) if it is truncated."""
+        """Yield the body in pieces. If it is cut off, raises Unavailable (BrokenBody), or OutcomeUnknown (a write)."""
         while True:
             try:
                 piece = self._response.read(piece_bytes)
             except (http.client.HTTPException, OSError) as error:
-                raise Unavailable("BrokenBody", f"the download was interrupted: {error}") from error
+                raise self._interruption(f": {error}") from error
             if not piece:
                 break
             yield piece
         left = self._response.length  # bytes of Content-Length that were not received
         if left:
-            raise Unavailable("BrokenBody", f"the download was interrupted {left} bytes before its end")
+            raise self._interruption(f" {left} bytes before its end")
+
+    def _interruption(self, detail: str) -> TrilithError:
+        if self._is_write:
+            return OutcomeUnknown("ConnectionLost", f"the response was interrupted{detail}")
+        return Unavailable("BrokenBody", f"the download was interrupted{detail}")
 
     def body(self) -> bytes:
         """Read and return the entire body, decrypting it if needed.
@@ -442,7 +448,7 @@ class HttpClient:
             if method in ("GET", "HEAD") or not is_body_complete:
                 raise Unavailable("ConnectionLost", message) from error
             raise OutcomeUnknown("ConnectionLost", message) from error
-        response = Response(received, key)
+        response = Response(received, key, is_write=method not in ("GET", "HEAD"))
         if response.status >= 300:
             refusal = self.error_from_response(method, target, response)
             # The connection cannot be reused, because either side may have unread bytes.
@@ -454,7 +460,7 @@ class HttpClient:
                 raise _SignerAdapted(refusal)
             raise refusal
         if buffered:
-            _buffer_body(method, response)
+            response.body()
         return response
 
     def _authenticate(
@@ -670,16 +676,6 @@ def _is_readable(connected: socket.socket) -> bool:
     poll = select.poll()
     poll.register(connected, select.POLLIN)
     return bool(poll.poll(0))
-
-
-def _buffer_body(method: str, response: Response) -> None:
-    """Read the body of a successful response. If that of a write breaks off, the write is not reported as undone."""
-    try:
-        response.body()
-    except Unavailable as error:
-        if method in ("GET", "HEAD"):
-            raise
-        raise OutcomeUnknown("ConnectionLost", "the connection was lost during the response") from error
 
 
 def decode_header_value(value: str) -> str:

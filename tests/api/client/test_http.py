@@ -206,6 +206,8 @@ def incomplete_chunks(sock: socket.socket, seen: Seen) -> None:
 def test_an_incomplete_response_body_is_an_error(step: Step) -> None:
     with client_for(step) as (_, client), raises_code(Unavailable, "BrokenBody"):
         client.call("GET", "/objects/x").body()
+    with client_for(step) as (_, client), raises_code(OutcomeUnknown, "ConnectionLost"):
+        client.call("DELETE", "/objects/x").body()
 
 
 def test_a_body_of_unknown_size_is_sent_completely() -> None:
