@@ -33,6 +33,7 @@ from trilith._protocol.limits import MIB
 type _Headers = Message | dict[str, str]
 
 _SMALL_BYTES = MIB
+_WRITEBACK_BYTES = 16 * MIB
 
 _renaming = threading.Lock()
 
@@ -186,14 +187,24 @@ def write_verified(source: Name, headers: _Headers, pieces: Iterable[bytes], sin
     length = headers.get("content-length", "")
     meter.start(source.key, int(length) if length.isdigit() else None)
     check = DownloadChecksum(headers)
-    size = 0
+    size = written_back = 0
     for piece in pieces:
         check.update(piece)
         sink.write(piece)
         size += len(piece)
         meter.add(len(piece))
+        if size >= written_back + _WRITEBACK_BYTES:
+            _start_writeback(sink, written_back, size - written_back)
+            written_back = size
     check.verify(source)
     return size
+
+
+def _start_writeback(sink: BinaryIO, offset: int, length: int) -> None:
+    """Let Linux write a range to the drive while the download continues, so that the final sync has little to do."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):  # the sink may be a pipe
+            os.posix_fadvise(sink.fileno(), offset, length, os.POSIX_FADV_DONTNEED)
 
 
 class DownloadChecksum:
