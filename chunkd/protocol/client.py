@@ -251,6 +251,7 @@ class ChunkClient:
         on_end: Callable[[TrilithError | None], None],
         *,
         seen: int,
+        now: float,
         deadline: float,
         trace_id: str,
         space: int,
@@ -268,7 +269,7 @@ class ChunkClient:
             data = memoryview(b"".join((new.data, new.tail))) if new.tail else new.data
             request = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, data, uploads)
             method, file = Method.PUT_SMALL, None
-            deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
+            deadline = min(deadline, now + self._config.timings.transfer_idle_s)
         elif length > messages.CALL_BYTES_MAX and new.file is not None and self._accepts_shared_memory:
             method, file, request = Method.PUT_SHARED, new.file, self._shared_put_request(new, seen, uploads)
         else:

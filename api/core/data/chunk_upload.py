@@ -160,7 +160,7 @@ class ChunkUpload(abc.ABC):
         finished."""
         assert self._chunk is not None
         self._chunk.buffer.retain()
-        self._advance_upload()
+        self._advance_upload(self._began)
 
     async def wait_stored(self) -> None:
         """Wait until the chunk is durable. Raises Unavailable (NoSpace, TooFewDisks) as soon as it cannot become
@@ -266,10 +266,10 @@ class ChunkUpload(abc.ABC):
             if not self._is_fully_stored(self.acks):
                 repair_reports.add(self.files[0][0])
 
-    def _advance_upload(self) -> None:
+    def _advance_upload(self, now: float) -> None:
         """Start the missing transfers, and fail the upload if the chunk cannot become durable with them."""
         for put in self._additional_puts_to_start([*self.acks, *self._running]) if self._usable else ():
-            self._start_put(self._usable[put.disk_id], put)
+            self._start_put(self._usable[put.disk_id], put, now)
         chosen = [*self.acks, *self._running]
         if not (self._is_decided or self._timed_out or self.is_durable(self._zones, chosen)):
             text, disks = self._explain_too_few_disks(chosen)
@@ -325,7 +325,7 @@ class ChunkUpload(abc.ABC):
             if node := self._usable.get(put.disk_id):
                 self._shared.nodes.back_off_from_daemon(node)
         self._both_zones = None
-        self._advance_upload()
+        self._advance_upload(trio.current_time())
 
     async def _retry_when_drive_responds(self, node: ChunkClient) -> None:
         nodes = self._shared.nodes
@@ -339,7 +339,7 @@ class ChunkUpload(abc.ABC):
                 break
         self._timed_out.discard(node.disk_id)
         if not self._is_decided:
-            self._advance_upload()
+            self._advance_upload(trio.current_time())
 
     def _cancel_transfers_at(self, healthy_at: float) -> None:
         """Start no more transfers. Cancel transfers to failing disks immediately, and the others at the time
@@ -360,9 +360,9 @@ class ChunkUpload(abc.ABC):
             self._chunk = None
             self._shared.stragglers.pop(self, None)
 
-    def _start_put(self, node: ChunkClient, put: DiskPut) -> None:
+    def _start_put(self, node: ChunkClient, put: DiskPut, began: float) -> None:
         assert self._chunk is not None
-        new, began = self._file_for_put(self._chunk, put), trio.current_time()
+        new = self._file_for_put(self._chunk, put)
         # Copy the context variables, so that a retry on another disk counts towards the same caller's fair share of
         # resources.
         run = copy_context().run
@@ -370,6 +370,7 @@ class ChunkUpload(abc.ABC):
             new,
             lambda error: run(self._on_put_call_finished, node, put, began, error),
             seen=self._seen,
+            now=began,
             deadline=self._deadline,
             trace_id=self._trace_id,
             space=self._space,
@@ -446,7 +447,7 @@ class ChunkUpload(abc.ABC):
         if acked and not (self._failing or self._errors):
             self._check_outcome()  # the same disks are chosen as before, so the plan stands
         else:
-            self._advance_upload()
+            self._advance_upload(trio.current_time())
         if self._committed:
             self._report_replication()
             if acked:

@@ -140,4 +140,4 @@ class StripeUpload(ChunkUpload):
             self._late.add(disk_id)
             self._failing.add(disk_id)
             self._shared.nodes.back_off_from_daemon(self._usable[disk_id])
-        self._advance_upload()
+        self._advance_upload(trio.current_time())

@@ -46,6 +46,8 @@ def normalize_for_idempotency_key(value: Any) -> object:
     A version counts by its revision if its id encodes one, and a retention by its mode and date. The form must not
     change, so that a retry during an upgrade still finds the result of the first attempt.
     """
+    if value is None:
+        return None
     if isinstance(value, VersionSelector):
         return value if value.revision == 0 else (value.revision,)
     if isinstance(value, Retention):
