@@ -136,7 +136,9 @@ class ChunkUpload(abc.ABC):
             chunk.chunk_id, info, scheme.pool, 2 * disks + SPARE_DISKS, scheme.files_per_drive_max, self._began
         )
         self._usable = {node.disk_id: node for node in best}
-        self._failing = shared.nodes.failing_disks(self._usable, self._began)
+        self._failing = shared.nodes.failing_disks([*self._usable][-1:], self._began)
+        if self._failing:  # failing disks come last, so the others need a look only now
+            self._failing = shared.nodes.failing_disks(self._usable, self._began)
         similar = shared.small_uploads if chunk.size <= CALL_BYTES_MAX else shared.large_uploads
         self._uploads_per_disk = len(similar) * disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
