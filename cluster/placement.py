@@ -5,6 +5,8 @@ weight wins twice as often. All nodes compute the same order, and adding or remo
 it gains or loses. Distinct failure zones come first: the best disk of each zone, then the second of each zone, and so
 on. A disk moves back in that order if the disks before it already put enough files of the chunk on the same drive.
 
+Ranking computes one hash for each disk, so a PUT needs more CPU time in a cluster with hundreds of disks.
+
 Sources: Thaler and Ravishankar, "Using name-based mappings to increase hit rates" (1998); Schindelhauer and Schomaker,
 "Weighted distributed hash tables" (2005) for the logarithmic method.
 """

@@ -92,7 +92,8 @@ class SyncTimes:
     def __init__(self) -> None:
         self.last_s = 0.0
         self.suggests_hard_drive = False
-        """Whether recent syncs took as long as on a hard drive. This detects hard drives below a pool or a share."""
+        """Whether recent syncs took as long as on a hard drive, in three of four cases. This detects hard drives below
+        a ZFS pool, FUSE or a network share, for which the kernel does not report whether they spin."""
         self.are_fast = False
         """Whether the moving average is below `FAST_SYNC_S_MAX`. False until a few syncs have been timed."""
         self._mean_s = 2 * FAST_SYNC_S_MAX

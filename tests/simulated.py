@@ -3,6 +3,9 @@
 Such a test is written as if for real processes. Its processes, threads, sockets and waits follow a seed, so the speed
 of the machine has no effect. The test may have parameters that fit into JSON, `tmp_path`, and the fixtures of its
 module and of `tests/probe/conftest.py`.
+
+It can have several hosts if it uses `Site` of `tests/driver`. TLS ignores the validity dates of certificates, because
+OpenSSL uses the real clock.
 """
 
 import inspect

@@ -2,6 +2,8 @@
 
 A preloaded library reports that size to Python and to LMDB, which creates its databases with it. The kernel's pages do
 not change.
+
+A test that damages a page of a database must therefore use `mmap.PAGESIZE`.
 """
 
 import os

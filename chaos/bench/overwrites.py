@@ -1,5 +1,9 @@
 """Checks whether disk usage, database size and memory level off while 16 clients overwrite small objects at full
-speed."""
+speed.
+
+Memory use rises until two caches are full: that of hash lists in an API process, and that of recent log entries in a
+member. A run that ends before then reports this rise as growth.
+"""
 
 import itertools
 from collections.abc import Callable, Sequence

@@ -1,4 +1,9 @@
-"""Runs one seed of the Raft simulator, from its first event to the final check."""
+"""Runs one seed of the Raft simulator, from its first event to the final check.
+
+The Raft core, the journal's format and recovery, the state machine, the decisions of the Ready loop, client retries,
+snapshot installation and the checks of direct reads are the real code. The network, the disks, the database, the
+clients and the transfer of snapshots are models.
+"""
 
 from collections.abc import Callable, Sequence
 

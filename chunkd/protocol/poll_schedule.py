@@ -3,7 +3,8 @@
 If every process polled every daemon in each interval, the number of polls would grow with processes times disks. So a
 process polls `POLLS_MAX` daemons per interval, round-robin, and skips the others. It never skips a daemon whose health
 is in doubt. The steward polls all daemons, and records those that are down in the metadata, which puts their health in
-doubt for every process.
+doubt for every process. So in a large cluster, a process that sends no request to a hanging daemon detects the hang
+late, at that daemon's turn or from the steward's record.
 
 An idle process polls round-robin even if there are few daemons: at least one daemon every `idle_ticks`, and each daemon
 within four ticks.

@@ -10,6 +10,9 @@ Rules:
 * A nearly full disk keeps neither such packs nor the trash.
 * An error stays in the status until the pack's next compaction attempt, which may be far off. So a disk with enough
   free space reports neither the errors from when it was nearly full, nor those of packs that are being kept anyway.
+
+Compaction may use the space that `limits.disk_reserve_bytes` keeps from puts. Only whole pages can be freed, so bytes
+of deleted chunks remain in the first and last page of a corrupt record until it is repaired or deleted.
 """
 
 import math

@@ -9,6 +9,8 @@ All numbers are little endian. Every checksum is a CRC32C that also covers the r
 * A log is a sequence of marks. A mark is an entry as in the index, `fate u16, hour u32`, and a checksum. The entry of a
   MOVED mark has the salt, number and size of another pack as its id, offset and length. Earlier releases treat such a
   mark as damage, and rewrite the log without it.
+
+A pack has no file header, so a damaged block affects only the records in that block.
 """
 
 import mmap

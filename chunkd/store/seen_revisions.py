@@ -12,6 +12,9 @@ Until the revision arrives, nothing is deleted.
 
 Only recent puts need their own entry. Entries below the horizon are dropped and replaced by a floor value, because a
 deletion under an older horizon may still arrive. So the upper bound for a chunk never decreases.
+
+Dropping entries from a full table delays deletions, but makes none too early. A disk that receives more than 16 million
+puts within `timings.horizon_s` therefore needs a shorter `horizon_s`.
 """
 
 import threading

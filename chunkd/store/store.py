@@ -14,6 +14,8 @@ Rules:
   (`chunkd.store.seen_revisions`).
 
 All methods block and are thread-safe.
+
+Small chunks that an earlier release has stored as files stay files. No pass converts them to packed chunks.
 """
 
 import errno

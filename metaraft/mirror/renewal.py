@@ -1,4 +1,8 @@
-"""Decides when a mirror needs a new base, and whether a drive has space for it. Does no I/O."""
+"""Decides when a mirror needs a new base, and whether a drive has space for it. Does no I/O.
+
+No command renews a base, because an old base with the entries after it is as current as a new one, and the scrub
+detects damage.
+"""
 
 import math
 import time

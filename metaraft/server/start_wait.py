@@ -7,6 +7,8 @@
 * The log says which standbys can be promoted. A leader that cannot commit that report keeps it in a file instead.
 
 That file is `complete-standbys` in the leader's own folder. The other members and its mirror lack it.
+
+The end of the wait is not in the log, because it must not outlast the next start of the cluster.
 """
 
 from contextlib import suppress

@@ -3,6 +3,10 @@
 Without the marker, a restarted supervisor would start the member again, and the member could serve corrupt rows until
 it detects them again. The file is in the database's folder, and is removed with it when the member is replaced or
 repaired.
+
+Two findings write no marker. One is rows that differ while no set hash has a majority, because that verdict is
+uncertain. The other is corruption that prevents opening the journal or a large database, because every start finds it
+again.
 """
 
 import contextlib

@@ -2,6 +2,8 @@
 
 So validation, pod security, roles, jobs, rolling updates and disruption budgets are real. The stand-in gives a
 container the user, limits, volumes, probes and hook of its pod. There is no scheduler, and Services forward nothing.
+
+No volume is really resized.
 """
 
 import base64

@@ -255,6 +255,8 @@ class Reader:
         This host must have all data fragments of the first stripe, because otherwise a `Download` is better at
         prefetching the others. Encrypted objects are excluded, because their fragments must be checked against their
         chunk ids (`StripeFragmentReader.check_fragment_id`).
+
+        Only the stripes in the object's metadata and in one more query are read this way. A `Download` reads the rest.
         """
         locations = ChunkLocator(partial(self._query_metadata, trace_id), found.stripes, self._timings.renew_s)
         stripes = [stripe for _, stripe in locations.cached_stripes_from_segment(page, 0)]

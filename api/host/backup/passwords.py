@@ -40,6 +40,7 @@ HOW_TO_OPEN = (
 
 _COPIES = 2
 _NAME = re.compile(r"passwords/(?P<cluster>.+)-(?P<key>[0-9a-f]{8})-(?P<tag>[0-9a-f]{16})-[0-9a-f]{8}")
+"""A file's name has the cluster's id, the id of its current key, and a keyed hash of the password and all keys."""
 
 
 @dataclass(frozen=True)

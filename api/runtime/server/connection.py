@@ -229,7 +229,10 @@ class Connection:
 
     async def _handle_invalid_head(self, error: Refused) -> bool:
         """Refuse bytes that are no request, unless they begin the TLS of a standby or an edge on a port without a
-        certificate. Return whether the connection stays open."""
+        certificate. Return whether the connection stays open.
+
+        Looking for a ClientHello only after the bytes have failed to parse as HTTP costs other clients nothing.
+        """
         key = None
         if not (self._had_request or self.tls_version):
             with trio.fail_after(HANDSHAKE_S):

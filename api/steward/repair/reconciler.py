@@ -273,7 +273,7 @@ class Reconciler:
         """Return whether it suffices to scan only the disks that are back online, instead of all chunks.
 
         A small cluster never does that, because it scans all chunks in seconds, and then also moves the replicas that
-        belong on those disks.
+        belong on those disks. In a large cluster, those replicas wait for the next scan of all chunks.
         """
         return self._triggers.only_disks_returned and last.chunks > scanner.SAMPLED_MAX
 

@@ -2,6 +2,8 @@
 
 Silo, a fork of MinIO, never deletes these files. It marks a file as `deleted`, and records in `revokedBefore` when a
 user or group of that name was last deleted. Memberships, policy attachments and keys from before that time are ignored.
+
+Source: `cmd/iam-revision.go` of Silo, November 2026.
 """
 
 import hmac

@@ -1,6 +1,8 @@
 """Limits the Python calls of small signed requests, whose CPU time is about proportional to that number.
 
 A feature that a request does not use must add no call to it.
+
+Raise a limit only for work that every such request needs.
 """
 
 from collections import Counter
