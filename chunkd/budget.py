@@ -96,6 +96,9 @@ class DiskBudget:
         """Admit a background transfer, and yield the time until which the transfer may wait for the disk.
 
         Raises Unavailable if the transfer cannot start in time (Overloaded) or the disk hangs (DiskStalled).
+
+        Failing before the deadline lets the steward retry, so a busy disk is not mistaken for a failed one. Background
+        transfers do not count against `limits.transfers_max`.
         """
         free, until = self._transfers[direction], partial_deadline(deadline, WAIT_SHARE)
         self._check_disk_not_stalled()

@@ -182,7 +182,7 @@ _log = get_logger("repair")
 
 class Repair:
     """Creates replicas and fragments on the daemons that respond. `pace` limits the rate to `bytes_per_s`, unless that
-    is None."""
+    is None. A decoded stripe counts with the size of its chunk."""
 
     def __init__(self, meta: Metadata, timings: Timings, bytes_per_s: float | None = None) -> None:
         self._meta = MetaCalls(meta, timings)
