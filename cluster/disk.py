@@ -6,7 +6,8 @@ uses the functions of this module, and the linter forbids sync calls elsewhere. 
 
 FUSE needs more than the usual calls. The kernel does not pass syncfs on to a FUSE server, and reports success for the
 fsync of a directory if the server does not implement it, as with mergerfs and bindfs. On FUSE, both are therefore
-followed by sync(2), which reaches the file systems below the server even from inside a container.
+followed by sync(2), which reaches the file systems below the server even from inside a container. It takes longer while
+other programs write much data, and can wake sleeping drives.
 
 Source: man 2 fallocate, fdatasync, flock, openat2, preadv2, rename, statfs, sync, sync_file_range.
 """

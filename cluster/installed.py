@@ -4,6 +4,9 @@ A process imports some modules on first use, perhaps weeks after its start. If i
 meantime, a server restarts and a command exits instead of importing, so neither mixes two versions. An installation is
 detected by the modification time of a package's `__init__.py`. Only imports check that file, so an idle process pays
 nothing.
+
+Such a restart aborts the requests in progress, and that of the supervisor restarts all processes of the host. A
+supervisor cannot always restart as an earlier version, so a downgrade needs a stopped host.
 """
 
 import os

@@ -356,6 +356,8 @@ def drill(directory: str | None, as_json: bool) -> None:
 
     The drill verifies the metadata, and looks up every chunk on the disks. It then promotes the copy, and reads from
     and writes to each bucket. The standby keeps following. The exit code is 8 if anything fails.
+
+    The copy needs free space, and the standby applies no changes while the copy is being made.
     """
     config = load_cluster_config(directory)
     report = run_drill(config)

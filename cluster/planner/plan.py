@@ -5,7 +5,8 @@ The **protection** of a layout is the number of drives whose loss its objects su
 * A layout has the highest protection that is usual for its number of drives and keeps the usable space. Among the
   schemes with that protection, it has the scheme with the most usable space.
 * Adding a drive never lowers the protection. It lowers the usable space only in exchange for a higher protection, and
-  by at most `_SAME_SIZE`. A drive that would cost more gets no objects.
+  by at most `_SAME_SIZE`. A drive that would cost more gets no objects. So a server that has grown drive by drive can
+  have more protection and less usable space than a new server on the same drives.
 * A new server is planned as if its drives were added one by one, the largest first.
 * An SSD beside HDDs gets a member, but never a majority of them unless another SSD has one too. It gets objects only if
   they raise the protection or add noticeable space.
@@ -36,7 +37,7 @@ lazy from cluster.planner.space import (
 
 SMALL_RESERVE = Limits(free_bytes_min=64 * MIB, free_percent_min=1.0)
 """The limits of a server on a single folder or on small drives, such as a tmpfs or the nearly full drive of a
-laptop."""
+laptop. The server keeps these limits if it gets more drives later."""
 
 _WIDTH_MAX = 16
 _SAME_SIZE = 0.9

@@ -11,7 +11,8 @@
   anything, and treats all its chunks as seen at that revision. So the daemon deletes a chunk only after the horizon has
   passed the moment of the restore.
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
-  clock, if that clock is ahead.
+  clock, if that clock is ahead. A bucket's history shows the state of the backup for any time between the backup and
+  the restore.
 * Each subscription to a change feed keeps its cursor, and is marked as having a gap.
 * The cluster is paused (`api.operator.admin.check.resume`). The records of the old cluster's running and failed backups
   are cleared.

@@ -144,6 +144,9 @@ class MirrorKeeper:
 
         Such a tool may copy the metadata mirror first, when it lacks the last second of entries, and the journal much
         later. The journal must then still have those entries. `free_bytes` is the free space of the member's drive.
+
+        If the journal grows by more than is retained while the tool runs, the copy can lack the writes of the last
+        second before it began. Its status then shows the time up to which it is complete.
         """
         limits = self._host.config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)

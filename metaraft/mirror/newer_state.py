@@ -10,6 +10,9 @@ To the member's older state, the chunks of later objects look like orphans. So n
 The journal grows meanwhile. So for each unread drive, a file records where the journal ended when the drive was first
 missed. No mirror is written to a drive until that record is gone, because the next start would mistake the new entries
 for lost ones.
+
+If the drive of a mirror that is ahead has died, the owner keeps the member's older state by stopping the cluster, and
+deleting `FILE` in each member's folder.
 """
 
 import time

@@ -7,6 +7,8 @@
 * Direct readers are disconnected before the first new write to the copy, because they have the old file open.
 * The rename would abort other copies of the database that are in progress, so it waits for them.
 * A failure before the rename only wastes the copy.
+
+No command forces a compaction, because new metadata fills the free pages before the file grows.
 """
 
 import shutil

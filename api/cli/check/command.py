@@ -85,6 +85,9 @@ def check(
     """Compare the metadata with the disks of the running cluster in DIRECTORY (default ./data), and print the
     differences.
 
+    --delete-lost also deletes from snapshots and histories. It first searches all disks once more, and refuses while a
+    disk is down.
+
     \b
     Exit codes: 0 no differences; 3 no such bucket;
     5 no differences, but a daemon did not respond, or something else could not be compared;

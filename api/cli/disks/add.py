@@ -103,7 +103,8 @@ def replace(
     """Replace the disk NAME with a new, empty one.
 
     First mount the new drive at the folder of NAME. If you mount a previously used disk there instead, this command
-    puts that disk back into service with all its chunks.
+    puts that disk back into service with all its chunks. A new disk keeps the weight, the zone and the capacity of the
+    old one.
     """
     if cancel and (disk_id or lose_chunks):
         raise click.UsageError("--cancel cannot be combined with --disk-id or --lose-chunks")

@@ -94,7 +94,8 @@ def drain(
     """Move all chunks of the disk NAME to other disks, so that the disk can be removed.
 
     The disk gets no new chunks, but serves reads until you run `trilith disk remove`. `trilith disk list` shows how
-    many chunks are left.
+    many chunks are left. With --force, a chunk stays on the disk if it fits nowhere else, or if moving it would leave
+    all its replicas in one zone.
     """
     _execute_disk_request(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 

@@ -92,7 +92,8 @@ def s3(
     --read --write --owner`.
 
     Exit codes: 0 the target has everything that this cluster has, and nothing else; 5 a store is unreachable; 8 the
-    stores differ. With --plan, 8 means that something would be left out or kept.
+    stores differ. With --plan, 8 means that something would be left out or kept. A plan writes nothing, so it cannot
+    show what the target will refuse.
     """
     if (make_equal or make_users_equal or bypass) and not delete:
         raise click.UsageError("--make-equal, --make-users-equal and --bypass need --delete")

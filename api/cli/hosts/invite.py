@@ -66,6 +66,9 @@ def invite(
 
     Run this on any host of the running cluster. Keep the printed token secret. If the command is interrupted, run it
     again.
+
+    When a single machine grows without --public-url, each new host serves only the clients that run on it. An upload
+    that began before the third host joined may fail with 503, and S3 clients retry it.
     """
     access, config = pop_public_access_options(public), load_cluster_config(directory)
     secret_file = readable_input_path(secret_file)

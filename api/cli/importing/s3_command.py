@@ -84,6 +84,9 @@ def s3(
     """Copy BUCKETS (default: all) from the S3 store at URL into this cluster, with all versions.
 
     To resume, run the same command again. Objects that are already identical are skipped.
+
+    The listing of one bucket at a time is kept in TMPDIR, and takes about 200 bytes per object, plus twice the length
+    of its key. If temporary credentials expire, the import stops; run it again with new ones.
     """
     origin = other_store_connection_settings(url, keys_file)
     access = find_connection_settings(directory, endpoint)

@@ -109,7 +109,8 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
     If the cluster has several hosts, this runs only the processes of this host. The first start accepts the options of
-    `trilith init`. If the host is already running, a new --address or --peer restarts its processes.
+    `trilith init`. If the host is already running, a new --address or --peer restarts its processes. A host that keeps
+    its own address while all hosts with a member have moved needs only --peer.
 
     \b
     Exit codes with --detach: 0 ready, or waiting only for other hosts;

@@ -71,6 +71,10 @@ def save(
     restore needs the backup and one password: the backup password, or else a root password that you have chosen. If
     the cluster has no backup password, --password-file sets it.
 
+    The bandwidth limit of a target applies. If a store expects the bucket in the host name, write
+    https://BUCKET.HOST/BUCKET. The size of a run can include objects that were deleted just before it, which a restore
+    does not bring back.
+
     Exit code 8: the backup was saved, but it has no password, or objects that the cluster has lost are missing from it,
     or old runs could not be removed, or files could not be locked.
     """

@@ -256,7 +256,12 @@ def _print_metadata_restore_result(
 )
 @json_option
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
-    """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
+    """Move the disk in FOLDER from the old cluster to the restored one, permanently.
+
+    Adopt all surviving disks before `trilith backup check --repair`, which otherwise recreates their replicas and needs
+    space for them. To practice a rollback, adopt copies of the disks, and do not resume. Copy each disk while its
+    daemon is stopped, or from a snapshot of its file system.
+    """
     config, node, done = adopt_old_disk_after_restore(cluster_directory(directory), folder, name, owner)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})

@@ -158,6 +158,9 @@ def verify(
 
     The command fails if a target lacks something. The comparison runs in the cluster, and continues after an
     interruption or a restart. Run the same command again to wait for it.
+
+    Objects that exist only at the target are not an error. Use --cancel if the missing replicas are expected, for
+    example because the target's lifecycle rules have expired them.
     """
     if overwrite and not repair:
         raise click.UsageError("--overwrite needs --repair")

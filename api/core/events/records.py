@@ -116,7 +116,7 @@ def minio_event_record(
         "eventSource": "minio:s3",
         "eventName": f"s3:{MINIO_EVENTS[change.kind]}",
         "requestParameters": record["userIdentity"] | {"region": source.region, "sourceIPAddress": address},
-        "source": {"host": address, "port": "", "userAgent": ""},
+        "source": {"host": address, "port": "", "userAgent": ""},  # no user agent keeps stored events small
     }
 
 

@@ -1,7 +1,9 @@
 """Operations on the replication of a bucket: read its rules and its lag, and set its rules.
 
 A rule can only use a target that an operator has defined. An account may use the targets that are open to it, and the
-targets that the bucket already uses. Only an operator may use other targets.
+targets that the bucket already uses. Only an operator may use other targets. An administrator with
+`trilith:ManageTargets` counts as an operator in the REST API, and so in the console and the `trilith` command, but not
+in the S3 API.
 
 The steward may use every named key, so only rules that an operator has set replicate SSE-KMS objects. Such rules
 continue to do so as long as no other user changes what is sent to their target.

@@ -2,7 +2,8 @@
 its own.
 
 * Each start, each clean stop and each change of the configuration or key files creates a new generation of
-  `cluster.copy`. A copy lists the generations before it. A folder **knows** the generations that its copy lists.
+  `cluster.copy`. A copy lists the generations before it. A folder **knows** the generations that its copy lists. A
+  folder that has not changed since the server was copied is an older state of both sides, so either side accepts it.
 * A generation is **settled** once the folders of a majority of the members have stored it. A server needs such a
   majority to run, so every later copy of the same history knows that generation. A single member on two folders needs
   both, because either folder can run alone.

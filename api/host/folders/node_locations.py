@@ -6,6 +6,7 @@
   is missing. Its previous path is not used then, because the folders may be copies, and that path would lead to the
   original.
 * A folder that was added with `trilith disk add` need not be on the command line, unless the given folders have moved.
+  It gets a copy of the keys, and works as `--dir`, only once it is on the command line, where it must then stay.
 * An empty folder counts as a new drive only if it is mounted like the previous drive, which rules out a mount point
   without its drive. An additional folder is compared with the other folders instead.
 """

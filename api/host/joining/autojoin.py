@@ -102,7 +102,10 @@ class JoinWaitReporter:
         self._reason = reason
 
     async def run(self, listen: str) -> None:
-        """Answer requests at `listen` with the reason why this host is waiting, until cancelled."""
+        """Answer requests at `listen` with the reason why this host is waiting, until cancelled.
+
+        A host that will serve HTTPS has no certificate yet, so it waits only on loopback.
+        """
         with suppress(Refused):  # the supervisor reports a port that cannot be opened
             bound = bind(listen, shared=True)  # lets the supervisor bind the port while closed connections linger
             await serve_503_while_waiting(bound, lambda: self._reason, 1)

@@ -6,7 +6,8 @@ identifies each version by a string, its record id.
 
 The record may be missing, for example on another host. A version then counts as a copy if it has the id, date, size and
 ETag of a version at the source. Copies made by earlier releases have new ids and dates, and are recognized by their
-size, ETag and position. A version that this cluster cannot read never counts as a copy.
+size, ETag and position. They get the original ids only if the bucket is deleted in this cluster, and imported again
+with `--copy-deleted`. A version that this cluster cannot read never counts as a copy.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,8 @@
 """Tracks which keys change in MinIO, so that a pass of `--follow` does not have to list entire buckets.
 
-An event only indicates which key to compare. MinIO neither numbers its events nor reports lost events. So each of the
-following counts as a gap, after which all buckets need a full pass:
+An event only indicates which key to compare. That can still be slow in a versioned bucket with very large folders,
+because MinIO reads the entire folder to list the versions of a key. MinIO neither numbers its events nor reports lost
+events. So each of the following counts as a gap, after which all buckets need a full pass:
 
 * A stream closes, goes silent, or contains a line that cannot be parsed.
 * The reader falls so far behind that MinIO may have dropped messages.

@@ -78,7 +78,7 @@ serve individual parts."""
 
 _EXPIRED_RETENTION = Retention("GOVERNANCE", 1000)
 """An already expired retention. Writing a copy with it prevents the bucket's default retention from applying, and it
-can be removed afterwards."""
+can be removed afterwards. The access key for this cluster needs `s3:PutObjectRetention` for that."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,8 @@ def plan_upload_pieces(
 ) -> list[UploadPiece]:
     """Return the pieces in which to upload a version.
 
-    The original parts are kept so that the ETag stays the same, unless S3 does not allow their sizes.
+    The original parts are kept so that the ETag stays the same, unless S3 does not allow their sizes. The replica of an
+    SSE-KMS object gets a new ETag nevertheless, unless the target keeps its version id.
     """
     shows_md5 = version.encryption is None or version.encryption.mode == "s3"
     if not heads and version.size <= SINGLE_BYTES_MAX:

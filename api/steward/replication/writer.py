@@ -155,7 +155,7 @@ class ReplicaWriter:
 
     async def _strip_unsupported_properties(self) -> Version:
         """Return the version without the properties that the target does not support and whose loss the operator
-        allows."""
+        allows. A version that may lose its SSE-KMS encryption still gets SSE-S3 if the target supports that."""
         remote, key, version = self.remote, self.key, self.found.version
 
         async def can_encrypt(mode: EncryptionMode, kms_key: str = "") -> bool:

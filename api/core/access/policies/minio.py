@@ -3,6 +3,13 @@
 Such a policy is stored as it was given, with the additional element `"Dialect": "MinIO"`. It is translated to IAM
 statements when it is compiled, so decisions only deal with IAM's actions. A request that needs a MinIO-specific action
 carries that action in the condition key `MINIO_ACTION_KEY`.
+
+Some differences from MinIO are deliberate (docs/reference/minio.md). A Deny of reading or listing also denies
+attributes and listings of versions, which reveal the same data. A mistyped element is refused, because the rest of the
+policy would allow too much. An Allow with NotAction does not allow administration, so that nobody becomes an
+administrator by omission. An `admin:` action grants only permissions that its caller has, because the caller would
+otherwise be root in effect. `${ldap:username}` has the directory's spelling, so that another spelling cannot evade a
+Deny.
 """
 
 import json

@@ -70,7 +70,11 @@ class FsLayoutDrive:
             raise Corrupt("Unreadable", describe_file_error(error)) from error
 
     def read_key(self, bucket: str, name: str) -> StoredKey:
-        """Read one key. The result has no versions if the key does not exist."""
+        """Read one key. The result has no versions if the key does not exist.
+
+        A key with a damaged `fs.json` can be read again once that file is deleted, unless the object was encrypted or
+        compressed.
+        """
         try:
             version = self._read_version(f"{bucket}/{name}")
         except FILE_ABSENT_ERRORS:

@@ -10,6 +10,7 @@ the child has exited.
   that the takeover is finished.
 
 A move (`api.migration.minio.takeover.move`) performs the check of step 5 before it removes the first of MinIO's files.
+From then on, each start resumes the move, whether or not TRILITH_TAKEOVER is still set.
 
 After a finished copy, this code runs again only if MinIO may have run in the meantime. It then only compares MinIO's
 data with the state that was copied.

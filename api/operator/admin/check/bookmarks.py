@@ -1,7 +1,8 @@
 """Saves the progress of a long check in a file, so that the next check with the same options resumes from there.
 
 Each phase of a check has a **bookmark**: a struct with the phase's cursors and with all its results up to these
-cursors. The phases run one after the other. A phase calls `update` only when its bookmark is consistent.
+cursors. The phases run one after the other. A phase calls `update` only when its bookmark is consistent. The decryption
+of keys starts from the beginning, and so does the comparison of counters, which needs a single copy of the metadata.
 """
 
 import os

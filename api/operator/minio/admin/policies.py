@@ -1,6 +1,7 @@
 """`mc admin policy`, implemented with IAM's managed policies.
 
-A policy in the account overrides the built-in MinIO policy with the same name.
+A policy in the account overrides the built-in MinIO policy with the same name. Creating such a policy with `mc` also
+gives it to the users and groups that have the built-in policy, in place of that one.
 """
 
 from functools import partial

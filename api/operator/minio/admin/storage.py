@@ -115,7 +115,9 @@ async def _get_storage_info(admin: AdminRequest) -> object:
 async def _get_server_info(admin: AdminRequest) -> object:
     """Handle `mc admin info`, in which each host appears as a MinIO server.
 
-    The call fails without a quorum, because scripts use it to wait until the cluster is ready.
+    The call fails without a quorum, because scripts use it to wait until the cluster is ready. Every server shows the
+    uptime of the API process that responds. Copies appear as the parity that survives as many losses, so three copies
+    are `EC:2`.
     """
     await admin.authorize_admin_action("trilith:ReadStatus")
     total = await admin.read(GetUsage(""))

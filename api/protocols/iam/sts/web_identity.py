@@ -2,7 +2,8 @@
 
 Keys are fetched from the configured URL, or else from the URL that the issuer publishes (OpenID Connect Discovery 1.0).
 A URL in a token is never used, and redirects are not followed. Keys are cached, and are fetched again when a token has
-an unknown key id.
+an unknown key id. Unlike MinIO, Trilith accepts no token that is signed with the client secret or is for another
+tenant, because third parties could create those.
 """
 
 import math

@@ -1,4 +1,7 @@
-"""Handlers for GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
+"""Handlers for GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle.
+
+Unlike MinIO, Trilith does not return the time at which the rules were last changed. The audit log records it.
+"""
 
 from dataclasses import dataclass
 

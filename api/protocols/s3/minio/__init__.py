@@ -29,4 +29,19 @@ The mode also accepts these deviations from S3's syntax:
 * XML with leading white space, trailing NUL bytes, undeclared namespace prefixes, or `1` for `true`.
 * The XML elements `MFADelete` and `BucketLifecycleConfiguration`, a tag without `Value`, and listing entries in
   DeleteObjects.
+
+docs/reference/minio.md lists what differs from MinIO even in this mode. These are the reasons:
+
+* Trilith does not interpret or transform objects, so it has no S3 Select, Object Lambda or reads inside a zip file.
+* A versioned bucket protects every key, so no prefix can be excluded.
+* Lifecycle rules mean the same as in S3. `NoncurrentVersionExpiration` replaces MinIO's additional actions.
+* An upload without a checksum gets one, so that clients can verify every download.
+* A snowball upload fails on a link or an error, so that no file goes missing unnoticed. Its objects get the metadata
+  and tags of the request, because the policies were checked against those. They get the date of the upload, because
+  setting a date needs a separate permission. Archives in zstd, LZ4 or bzip2 are refused; the SDKs send tar or S2.
+* An `x-amz-` header must be signed, because anybody on the network path could add one.
+* The source of a copy keeps its query, because a key with `?` must never select another object.
+* An anonymous DeleteObjects without permissions gets 403, because a script could mistake 200 for success.
+* Cookies are allowed only from origins that are listed exactly, so that other sites cannot use a proxy's login session.
+* A secret key has no leading or trailing space, because files and forms would drop it.
 """
