@@ -234,7 +234,8 @@ class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Settings of `GET /metrics`."""
 
     token_file: str = "metrics.token"  # noqa: S105 - a path, not a secret
-    """A file with a token that can read the metrics and nothing else."""
+    """A file with a token that can read the metrics and nothing else. You can write your own: at least 32 letters,
+    digits, `-` and `_`, with the mode 0600 or 0640. It takes effect at once."""
     buckets: tuple[str, ...] = ()
     """The buckets whose sizes the metrics report individually."""
     public: bool = False

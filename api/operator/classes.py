@@ -1,4 +1,7 @@
-"""Operator API routes that change storage classes. `GET /status` lists the classes and each disk's `disk_id`."""
+"""Operator API routes that change storage classes. `GET /status` lists the classes and each disk's `disk_id`.
+
+No administrative action covers these routes, so they need the root key.
+"""
 
 from typing import Annotated
 

@@ -72,7 +72,11 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
 
 def target_storage_format(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
     """Return the format in which a version or an upload in this bucket should be stored. The chunks of an upload are
-    not rewritten until the upload is completed."""
+    not rewritten until the upload is completed.
+
+    A version that is to be encrypted also gets the compression that the bucket has for encrypted objects. So it is
+    decompressed unless the bucket compresses those.
+    """
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
     is_wanted = bucket.encrypts_existing or (type(stored) is Version and stored.must_encrypt)

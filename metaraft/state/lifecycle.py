@@ -8,7 +8,7 @@ Rules:
 * A bucket has a LIFECYCLE_RULES row and a LIFECYCLE_SCAN row if and only if its `lifecycle` is not 0.
 * Versions are expired through `delete_object`, so anything that prevents a client's delete also prevents the expiry.
 * A transition has the same checks as an expiry, but object lock does not prevent it. It changes the storage class, and
-  the data is moved later.
+  the data is moved later. A transition to a class that no longer exists is skipped.
 * A version that awaits replication is neither expired nor transitioned. As in S3, lifecycle actions are not replicated.
 * A restore moves no data, because archive classes are stored on disks too. So it is complete when it is committed.
 """

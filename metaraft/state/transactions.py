@@ -148,7 +148,11 @@ def check_object_condition(counters: Counters, space: int, command: CheckObject)
 
 
 def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> ObjectDone | Failed:
-    """Rename an object: add a version that shares the content of the source, and delete the source."""
+    """Rename an object: add a version that shares the content of the source, and delete the source.
+
+    The change feed therefore records a `copy`, followed by a `delete` or a `marker`. Renaming an object to its own key
+    changes nothing.
+    """
     failed = (
         invalid_owner(command.owner)
         or check_key_not_reserved_by_job(bucket, command.source_key)

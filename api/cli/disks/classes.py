@@ -55,7 +55,8 @@ def add(
     """Add the storage class NAME.
 
     The disks of the class stop accepting STANDARD data, and the steward moves their existing data to other disks. You
-    cannot change the class's replicas or erasure coding later.
+    cannot change the class's replicas or erasure coding later. Data that does not fit on the other disks stays where it
+    is.
     """
     scheme: Scheme = Replicated(copies or load_cluster_config(directory).copies)
     if coded is not None:

@@ -159,6 +159,9 @@ def target() -> None:
 def add(name: str, url: str, block_writes: bool, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Add a target, and print its ARN. A generated signing secret is shown only once.
 
+    Give a password with --password-file, because other users of the host can see the command line. The secrets are
+    stored encrypted, but the rest of the URL is not.
+
     \b
     URL has one of these forms (append s to the scheme for TLS):
       http://HOST/PATH

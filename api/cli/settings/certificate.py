@@ -44,7 +44,8 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     """Install your own CERTIFICATE and its private KEY, both PEM files, on all hosts.
 
     New connections use the certificate immediately. If the cluster had no certificate, this opens the S3 port to other
-    machines, unless the --address of `trilith server` keeps that port private.
+    machines, unless the --address of `trilith server` keeps that port private. An [[api]] section that names its own
+    certificate is switched to this one.
     """
     config = load_cluster_config(directory)
     sharing = ChangePublisher(config)

@@ -133,6 +133,8 @@ def rotate(name: str, no_wait: bool, cluster: SelectedCluster, as_json: bool) ->
     rewritten.
 
     The steward does the work, and continues if this command is interrupted.
+
+    A key in Vault is rotated there too. If the Vault credentials may not do that, first rotate it in Vault yourself.
     """
     with cluster.operator() as client:
         entry = decode(client.send_json("POST", f"{_kms_key_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
@@ -169,7 +171,10 @@ def enable(name: str, cluster: SelectedCluster, as_json: bool) -> None:
 @yes_option
 @uses_operator_port
 def rm(name: str, in_use: bool, yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
-    """Remove the key NAME. A key that locked versions use is never removed."""
+    """Remove the key NAME. A key that locked versions use is never removed.
+
+    A key in Vault is not deleted there.
+    """
     try:
         _delete_key(name, cluster, in_use=False)
     except Refused as error:

@@ -1,7 +1,8 @@
 """Authorization support for aliases, which are read-only buckets that show a bucket's snapshots and history.
 
 A request to an alias is authorized like the same request to its bucket, by the current rules. It additionally needs
-`READ_SNAPSHOTS`.
+`READ_SNAPSHOTS`. An alias shows the objects of its snapshot, but the bucket's current settings, and no
+multipart uploads.
 """
 
 from api.core.access.call import Call

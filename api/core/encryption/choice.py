@@ -1,5 +1,8 @@
 """Combines the encryption that a request asks for with the bucket's default, to decide how a new object is encrypted.
-Does no I/O."""
+Does no I/O.
+
+A multipart upload keeps the choice that was made at its start, even if the bucket gets a default before it completes.
+"""
 
 import hashlib
 from dataclasses import field

@@ -8,6 +8,8 @@ random keys.
 * CTR provides no authentication. Instead, the part's seal (its key, encrypted with authentication) covers the part's
   chunk ids, and a reader verifies each block against these ids before decrypting the block.
 * A seal cannot reveal that a part is missing or repeated. So an authentication tag covers the list of all parts.
+* That tag does not tell attempts apart. Somebody who can write the metadata can replace a part of a multipart upload
+  with an earlier upload of that part that has the same size.
 """
 
 import hmac

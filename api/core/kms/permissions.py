@@ -5,7 +5,7 @@ other key belongs to root's account, and its list of users stands in for a key p
 policies'):
 
 1. A Deny in a policy of the caller refuses.
-2. A user on the list may use the key, and so may everybody if the list has `*`.
+2. A user on the list may use the key, and so may everybody if the list has `*`, even an anonymous reader.
 3. In root's account, and in the accounts on the list, a policy may allow the action on the key's ARN.
 """
 

@@ -1,7 +1,8 @@
 """Stores a PUT or a copy that exceeds `put_bytes_max` as a multipart upload, because MinIO accepts such requests.
 
 Each part stays within the size that commands, rewrites and replication are designed for. The object becomes visible
-once the digests of the entire body are verified, and it gets a multipart ETag.
+once the digests of the entire body are verified, and it gets a multipart ETag. If the process stops before that, an
+unfinished upload remains, which is aborted like any other.
 """
 
 from collections.abc import AsyncIterable, AsyncIterator, Buffer

@@ -20,7 +20,7 @@ def apply_settings(folder: Path, file: Path) -> None:
 
     If nothing changes, nothing is written, so the host also starts on a full or read-only drive. Raises Refused
     (BadConfig), and changes nothing, if the file is not valid. Raises Unavailable (ConfigInUse, NotStored) if the
-    change cannot be written.
+    change cannot be written. The host then does not start, because the change might revoke a permission.
     """
     text, applied = file.read_bytes(), folder / APPLIED_SETTINGS_FILE
     wanted = parse_shared_settings(text, file)

@@ -9,7 +9,8 @@
 * Of the processes that see a problem, the first by name reports its beginning. The first of all processes reports its
   end. A process with more failed attempts ranks later, so the processes take turns while the webhook rejects messages.
 
-No rule needs a quorum. Processes that cannot reach each other may both send an alert for the same problem.
+No rule needs a quorum. Processes that cannot reach each other may both send an alert for the same problem. A message
+also arrives twice if the webhook's response is lost, or if the only host restarts on a read-only drive.
 """
 
 import hashlib

@@ -3,6 +3,7 @@
 While the work runs, a space is sent every `KEEPALIVE_INTERVAL_S`, so that no client or proxy times out. JSON allows
 leading spaces. An error before the first space is an ordinary error response. After that, the status is already 200,
 and the body is `{"error": ...}` instead of the result. The work is cancelled when the client disconnects.
+The logs and the metrics record an error after the first space with the status 599.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable

@@ -3,7 +3,9 @@
 Each limit is a token bucket that holds up to `BURST_S` seconds of its rate, and whose balance may be negative. Every
 API process starts with the entire limit, and subtracts the usage that the other processes report. So the limit applies
 to the sum of all processes, however the requests are distributed. A process exchanges reports only while it has
-rate-limited traffic.
+rate-limited traffic. A process that gets no reports allows the entire limit for its own requests.
+
+A request keeps the limits that it had at its start, so adding or removing a limit does not affect running transfers.
 """
 
 import math

@@ -74,7 +74,8 @@ INLINE_CHARACTERS_MAX = {"user": 2048, "group": 5120, "role": 10_240}
 """The maximum total size of all inline policies of one user, group or role."""
 
 TRUST_POLICY_CHARACTERS_MAX = 4096
-"""The maximum size of a role's trust policy. This is IAM's largest quota; IAM's default is 2,048."""
+"""The maximum size of a role's trust policy. This is IAM's largest quota; IAM's default is 2,048. The size includes the
+unique id that is stored for each user and role in the policy."""
 
 WHITE_SPACE_FACTOR = 4
 """The number of bytes that a policy document may have, including white space, for each character of its quota.

@@ -43,7 +43,10 @@ def enable_or_disable_feed(counters: Counters, bucket: Bucket, command: SwitchFe
 
 
 def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscriptions) -> Result:
-    """Replace the subscriptions to the change feed of a bucket."""
+    """Replace the subscriptions to the change feed of a bucket.
+
+    A subscription that stays keeps its cursor, so its new rules also apply to the changes that are still queued.
+    """
     rows, space = counters.rows, bucket.space
     before = {one.name: one for one in subscriptions_of(rows, space, bucket.bucket_id)}
     if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):

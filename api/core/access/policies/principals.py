@@ -7,6 +7,9 @@ The name of a deleted user or role can be reused. So a stored policy is bound to
 users and roles that it lists. A caller therefore has three names: its ARN, its ARN with its incarnation
 (`arn_with_unique_id`), and that incarnation under `ANY_NAME`, by which a restriction follows a renamed user.
 
+Unlike in AWS, a policy keeps showing the old ARN of a deleted or renamed user, so that ARN must be corrected before the
+policy is set again. A change of the bucket's access mode or public folders does not bind the policy again.
+
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
 

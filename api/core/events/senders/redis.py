@@ -3,6 +3,8 @@
 In a list, each event is appended. In a hash, the field `BUCKET/KEY` holds the latest event of each object, until the
 object is deleted. Every command used here has a one-line reply (Redis serialization protocol, version 2), so no library
 is needed.
+
+For a target with the format `minio`, a list has MinIO's `access` format, and a hash has its `namespace` format.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """Authorizes each step of a transaction as if it were a separate request, with the condition keys of that request.
 
 All decisions belong to one call, so the commit has no effect if the rules behind any decision have changed.
+Conditions on an object's tags see the tags from before the transaction.
 """
 
 from copy import replace

@@ -2,7 +2,7 @@
 
 A scrape carries the bearer token from `mc admin prometheus generate`. This is a JWT that contains an access key and is
 signed with that key's secret. The key needs the permission to read the status. With `metrics.public`, a scrape needs no
-token.
+token. Without a quorum, only a token of the root key is accepted, because the permissions of other keys cannot be read.
 """
 
 import hmac

@@ -2,6 +2,7 @@
 buckets.
 
 Source: S3 API reference, 'RenameObject'. The examples there specify the source both as `BUCKET/KEY` and as `KEY`.
+So a key that itself starts with `BUCKET/` must be given in the first form.
 """
 
 import re
