@@ -117,5 +117,5 @@ def test_a_small_put_and_its_delete_stay_within_their_calls_in_the_api_process()
         ("DELETE", path, signer.sign("DELETE", path, "UNSIGNED-PAYLOAD", {}, host).headers, None)
         for _, path, *_ in puts
     ]
-    assert_calls(count_requests(access, puts, clients, "api --")[0], 490)
-    assert_calls(count_requests(access, deletes, clients, "api --")[0], 260)
+    assert_calls(count_requests(access, puts, clients, "api --")[0], 465)
+    assert_calls(count_requests(access, deletes, clients, "api --")[0], 202)

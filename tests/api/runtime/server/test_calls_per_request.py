@@ -16,10 +16,10 @@ from tests.calls import by_file, counting
 from tests.seeded import random_bytes
 
 CALLS_MAX = {
-    ("PUT", 4096): 334,
+    ("PUT", 4096): 274,
     ("GET", 4096): 158,
     ("HEAD", 4096): 156,
-    ("PUT", 65536): 630,
+    ("PUT", 65536): 496,
     ("GET", 65536): 283,
 }
 """By method and size of the object. Each limit is a few percent above the usual count."""
