@@ -516,7 +516,7 @@ def stat(
     """Show the metadata of BUCKET/KEY, or of BUCKET.
 
     Only an administrator may use --chunks. The exit code is then 8 if a replica is corrupt or missing, and 5 if a
-    replica could not be verified.
+    replica could not be verified. It is 7 if a chunk has too few intact replicas to be read.
     """
     if chunks:
         with cluster.client() as client:

@@ -6,7 +6,8 @@ permissions is omitted, and listed in `IdentityPlan.lost`.
 * An inline policy becomes a standalone policy, whose name is prefixed with the name of its user or group,
   as in `user-ann-rights`.
 * Restrictions from outside a user's own policies become the policy `user-NAME-limits`. They come from the Deny
-  statements of bucket policies, from the buckets of other accounts, and from a disabled group.
+  statements of bucket policies, from the buckets of other accounts, and from a disabled group. A user with a separate
+  account gets full access to the buckets that this account has at the time of the export.
 * In MinIO, a user's name is also an access key. A user who has no usable access key of that name gets a secret key that
   nobody knows.
 """

@@ -5,7 +5,8 @@ these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' 
 is completed. A checksum that a client has stored is verified and kept in the same way.
 
 A cluster that does not accept an `OriginalAttributes` (the source's id, date and ETag) rejects parts under 5 MiB. Such
-parts are merged, and a second read compares the copy with the source's ETag.
+parts are merged, and a second read compares the copy with the source's ETag. Such an object gets a new ETag there, and
+so does an object with SSE-KMS.
 
 The ETag cannot be computed for encrypted objects, or for objects whose parts cannot be read individually. Such an
 object is read a second time, and both reads must return the same bytes. That detects corruption in transit, but not
