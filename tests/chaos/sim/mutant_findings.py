@@ -23,7 +23,7 @@ LAST_SEEDS = {
     "counts votes by message": 8,
     "cuts a decoded piece from the start of its block": 8,
     "cuts what no database holds": 16,
-    "deletes what was acknowledged": 1,
+    "deletes what was acknowledged": 0,
     "does not sync a backup": 1,
     "does not sync a chunk's file": 3,
     "does not sync a chunk's name": 3,
