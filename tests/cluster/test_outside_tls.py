@@ -14,7 +14,7 @@ from cluster.errors import Unavailable
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import VARIABLES, server
 from trilith._client.http import HttpClient
-from trilith._client.settings import ConnectionSettings
+from trilith._client.settings import ConnectionSettings, settings_with_environment_keys
 
 __all__ = ["server"]  # a fixture
 
@@ -71,3 +71,19 @@ def test_another_ca_or_name_is_refused(server, tmp_path, monkeypatch, host, in_v
     with scripted(answering(200), tls=server) as script, pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
         call(f"https://{host}:{script.port}", in_file and str(tmp_path / f"{in_file}.pem"))
     assert script.seen == []
+
+
+def test_the_advice_about_a_private_ca_makes_the_request_succeed(server, tmp_path, monkeypatch):
+    def call_from_environment(url):
+        with HttpClient(settings_with_environment_keys(url, "the test"), attempts=1) as client:
+            client.call("GET", "/").body()
+
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AK")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "SK")
+    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
+    with scripted(answering(200), tls=server) as script, pytest.raises(Unavailable, match="CA, set AWS_CA_BUNDLE"):
+        call_from_environment(f"https://localhost:{script.port}")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "root.pem"))
+    with scripted(answering(200), tls=server) as script:
+        call_from_environment(f"https://localhost:{script.port}")
+    assert len(script.seen) == 1

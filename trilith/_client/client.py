@@ -135,14 +135,14 @@ def _find_cluster(
     saved = profiles.read_profile(name)
     access = profiles.settings_of_profile(name, saved)
     if keys is not None:
-        access = replace(_with_keys(access.endpoints, "the profile", keys), ca_file=access.ca_file)
+        access = replace(_with_keys(access.endpoints, "the profile", keys), ca_file=access.ca_file, ca_variable="")
     return access, saved.operator_endpoints
 
 
 def _with_keys(endpoint: str | Sequence[str], source: str, keys: ConnectionSettings | None) -> ConnectionSettings:
     if keys is None:
         return settings_with_environment_keys(_joined(endpoint), source)
-    keys = replace(keys, ca_file=os.environ.get("AWS_CA_BUNDLE") or None)
+    keys = replace(keys, ca_file=os.environ.get("AWS_CA_BUNDLE") or None, ca_variable="AWS_CA_BUNDLE")
     return validate_keys(_at(keys, endpoint), "access_key or secret_key")
 
 

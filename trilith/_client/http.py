@@ -397,6 +397,16 @@ class HttpClient:
             return ""
         return f"; if {self.host} serves TLS, its URL must begin with https://"
 
+    def _cannot_connect_error(self, error: Exception) -> Unavailable:
+        access = self._access
+        if isinstance(error, ssl.SSLCertVerificationError) and access.ca_variable and not access.ca_file:
+            way_out = f"; if the server has a private CA, set {access.ca_variable} to the CA's file"
+        else:
+            way_out = f"; {advise()}" if (advise := access.advice_if_unreachable) else ""
+        through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
+        message = f"{', '.join(access.endpoints)} cannot be reached{through}: {error}{way_out}"
+        return Unavailable("CannotConnect", message)
+
     def _send_once(
         self,
         method: str,
@@ -425,10 +435,7 @@ class HttpClient:
                 connection.putheader(name, value)
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
-            way_out = f"; {advise()}" if (advise := self._access.advice_if_unreachable) else ""
-            through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
-            message = f"{', '.join(self._access.endpoints)} cannot be reached{through}: {error}{way_out}"
-            raise Unavailable("CannotConnect", message) from error
+            raise self._cannot_connect_error(error) from error
         lost: BaseException | None = None
         is_body_complete = True
         if body is not None:

@@ -4,6 +4,7 @@ import json
 import os
 import re
 from collections.abc import Callable
+from copy import replace
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -53,6 +54,8 @@ class ConnectionSettings:
     library."""
     advice_if_unreachable: Callable[[], str] | None = field(default=None, compare=False)
     """Returns the advice that is added to the message if no endpoint accepts a connection."""
+    ca_variable: str = field(default="", compare=False)
+    """The environment variable that sets `ca_file`, for the advice about a certificate that is not trusted."""
     confirmed_endpoints: set[str] = field(default_factory=set, compare=False)
     """The endpoints that a client with these settings has confirmed, so that its other connections need not."""
 
@@ -130,7 +133,7 @@ def settings_with_environment_keys(endpoint: str, source: str) -> ConnectionSett
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
         token = ""  # the session token in the environment belongs to other credentials, so ignore it
     access = ConnectionSettings(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
-    return validate_keys(access, " or ".join(KEY_VARIABLES))
+    return validate_keys(replace(access, ca_variable="AWS_CA_BUNDLE"), " or ".join(KEY_VARIABLES))
 
 
 def _read_aws_profile() -> dict[str, str]:
