@@ -271,13 +271,13 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
 def _space_lines(facts: StatusFacts, *, in_full: bool) -> Iterator[str]:
     """Yield the size of the objects that still fit. The disks' free space is shown if that is unknown, or in full."""
     usable = []
-    if facts.usable_bytes is not None:
-        usable.append(f"{human_bytes(facts.usable_bytes)} with {plural(facts.copies, 'copy', 'copies')}")
     for one in facts.codings:
         if one.usable_bytes is not None:
             is_limited = one.usable_bytes < (facts.usable_bytes or 0) and one.k + one.m > facts.copies
             reason = f", which needs free space on {one.k + one.m} disks at the same time" * is_limited
             usable.append(f"{human_bytes(one.usable_bytes)} with erasure coding {one.k}+{one.m}{reason}")
+    if facts.usable_bytes is not None:
+        usable.append(f"{human_bytes(facts.usable_bytes)} with {plural(facts.copies, 'copy', 'copies')}")
     if facts.capacity is not None and facts.capacity.file_systems and (in_full or not usable):
         yield describe_space(facts.capacity)
     if usable:

@@ -69,7 +69,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
                 text = f"too few disks for {plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"
                 report.add("degraded", f"{text}: {reason}", "disk", "add", "NEW_FOLDER", node=node)
             else:  # the rewrite gives the objects their bucket's scheme, which needs no other disk
-                text = f"too few disks for objects that are waiting to be rewritten: {reason}"
+                text = f"objects with a previous erasure coding are waiting to be rewritten, because {reason}"
                 report.add("degraded", text, *("resume",) * space.paused, node=node, progress=not space.paused)
         usable = (
             usable_erasure_coded_bytes(space.disks, survey.writable_statuses, scheme, limits)

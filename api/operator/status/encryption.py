@@ -95,7 +95,7 @@ def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) ->
         counts = f"{plural(facts.keys, 'key')}{disabled} for {plural(facts.encrypted, 'object')}{outdated}"
         report.add("fact", f"encryption: {counts}; they are lost without cluster.key, which each backup contains")
     if facts.cluster_key_on_data_drive:
-        text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: set a master key"
-        report.add("advice", text)
+        risk = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it"
+        report.add("advice", f"{risk}: set a master key with TRILITH_MASTER_KEY_FILE")
     if facts.unreadable:
         report.add("advice", f"the encryption key of {plural(facts.unreadable, 'object')} was removed", "check")

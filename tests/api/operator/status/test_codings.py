@@ -20,7 +20,7 @@ from tests.seeded import random_bytes
 async def test_the_status_shows_free_space_protection_and_what_cannot_be_read():
     async with watched() as seen:
         await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
-        await seen.shows("ok", 0, " with erasure coding 2+1\nlayout: ", "the loss of any one disk")
+        await seen.shows("ok", 0, "iB with erasure coding 2+1; ", "the loss of any one disk")
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
         assert "survive" not in await seen.shows(
             "degraded", 0, "too few disks for 1 bucket with erasure coding (default): 2+1 needs"
@@ -58,7 +58,7 @@ async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():
         )
         assert "iB with erasure coding" not in await seen.shows("ok", 0, *texts)
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
-        waiting = "too few disks for objects that are waiting to be rewritten: 2+1 needs"
+        waiting = "waiting to be rewritten, because 2+1 needs"
         assert "disk add" not in await seen.shows("degraded", 0, waiting)
 
 
@@ -67,7 +67,7 @@ def test_less_free_space_for_coded_objects_than_for_copies_is_explained(coded_by
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
     facts = MagicMock(capacity=None, usable_bytes=1000, copies=3, codings=codings)
     (line,) = _space_lines(facts, in_full=False)
-    assert line.endswith("which needs free space on 4 disks at the same time") == (coded_bytes < 1000)
+    assert ("which needs free space on 4 disks at the same time" in line) == (coded_bytes < 1000)
 
 
 @pytest.mark.simulated
