@@ -45,7 +45,12 @@ as its copy of the database."""
 
 
 def reason_for_new_base(host: MirrorHost, mirror: MirrorWriter) -> str:
-    """Return the reason for the log, or the empty string if the mirror can keep its base."""
+    """Return the reason for the log, or the empty string if the mirror can keep its base.
+
+    * `erased`: a key was erased, or an object was encrypted, and the delay for that has passed.
+    * `format`: the mirror has an `entries` file, and all members are on this host.
+    * `outgrown`: the entries are larger than the base, and above a minimum size.
+    """
     copy_s = mirror.base_bytes / (host.config.limits.snapshot_bytes_per_s or ASSUMED_COPY_BYTES_PER_S)
     wait_s = min(max(ERASURE_DELAY_COPIES * copy_s, ERASURE_DELAY_S_MIN), ERASURE_DELAY_S_MAX)
     if mirror.metadata.erased_s is not None and abs(time.time() - mirror.metadata.erased_s) >= wait_s:

@@ -1,5 +1,7 @@
 """The leader's queue of commands: group commit, and tracking which client waits for which log entry. Does no I/O.
 
+Each log entry costs every member a sync and several wake-ups, so commands share entries.
+
 * All waiting commands become one log entry (a `Batch`) of at most `limits.entry_bytes_max`. Each envelope is decoded
   once, to refuse what the state machine could not apply, and is logged in its original bytes. A long envelope is
   encoded again to drop unknown fields, which could be nested as deep as decoding allows, and so too deep for an entry.

@@ -7,6 +7,7 @@
 * From then on there is a **hold** on the log: during the snapshot, and afterwards while the member's lag shrinks.
   Otherwise the member would immediately need another snapshot. A hold ends after `NO_PROGRESS_TIMEOUT_S` without
   progress.
+* A member that fetches a snapshot in batches needs only the entries that follow the end of the transfer.
 * No hold retains more than `LogRetentionLimits.most`. The snapshot then fails, so that no client request is refused
   because of it.
 * The leader decides, and its followers retain the same entries, because one of them may be the next leader.

@@ -1,4 +1,7 @@
-"""The output of `trilith stat --chunks`: the chunks of an object, with the disk, file and state of each replica."""
+"""The output of `trilith stat --chunks`: the chunks of an object, with the disk, file and state of each replica.
+
+`--json` has the complete chunk ids, and their positions in the object.
+"""
 
 import sys
 from collections import Counter

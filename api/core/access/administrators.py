@@ -1,8 +1,9 @@
 """Decides who may administer the cluster: the root key, and callers whose policy allows one of the `CLUSTER_ACTIONS`.
 
-Only users and roles of the root key's account qualify, because every other account writes its own policies. The
-policies are read again for each request, and the request's metadata reads and commits confirm that the decision is
-still valid (`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
+Only users and roles of the root key's account qualify, because every other account writes its own policies. Conditions
+such as `aws:SourceIp` work as in any other policy. The policies are read again for each request, and the request's
+metadata reads and commits confirm that the decision is still valid (`api.core.access.authorization_state`). The root
+key needs no query, so it works without a quorum.
 """
 
 from api.core.access.call import Call

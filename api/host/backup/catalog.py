@@ -3,6 +3,7 @@
 * The index is only an optimization. An entry is valid if its pack exists and is long enough, and a pack that is in no
   index file is scanned. So an interrupted run loses no finished pack, and a damaged index file loses no chunk.
 * All entries of one pack are in the same index file.
+* The entries are sorted in temporary files (`cluster.sorted_records`), so that they need not fit into memory.
 * If several packs contain a chunk, the newest pack wins. So uploading a chunk again replaces a damaged copy.
 """
 

@@ -1,7 +1,7 @@
 """The tables of a declaration file, which are also the JSON bodies of the routes.
 
-The help of `trilith apply` lists each key.
-A field that is None is not in the file, and keeps the value that it has in the cluster.
+The help of `trilith apply` lists each key. In a JSON body, each secret is a literal string, because only the command
+reads variables and files. A field that is None is not in the file, and keeps the value that it has in the cluster.
 """
 
 from typing import Any, Literal, get_args

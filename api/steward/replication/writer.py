@@ -5,7 +5,7 @@ that the next attempt can resume it, even on another steward.
 
 A store other than Trilith may refuse conditions, a checksum algorithm, a storage class or parts of unequal size. The
 content is then sent again without that feature, and `RemoteTarget.unsupported_features` remembers the refusal for later
-versions.
+versions. A replica that had to be split into equal parts has a different ETag than its original.
 """
 
 import time

@@ -4,9 +4,9 @@ While the history is on, the first change of the bucket in each millisecond writ
 revision. So the state at a given time is the state at the revision in the first TICK row after that time, and reads of
 a point in time only compare revisions.
 
-All operations of a transaction have the same time. A time is refused if the result could be wrong: if it is before the
-history was last enabled, has dropped out of the history period, is not before the last log entry, or is next to a
-change that a wrong clock has dated.
+TICK rows use the same timestamps as objects. All operations of a transaction have the same time. A time is refused if
+the result could be wrong: if it is before the history was last enabled, has dropped out of the history period, is not
+before the last log entry, or is next to a change that a wrong clock has dated.
 
 If the clock goes back by up to 15 minutes, changes keep the latest timestamp until it has caught up. If it goes back by
 more, the history starts a new **era**, to which the times that occur twice refer.

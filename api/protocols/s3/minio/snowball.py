@@ -1,5 +1,7 @@
 """MinIO's snowball upload: a PutObject of a tar archive whose files become objects.
 
+The header `x-amz-meta-snowball-auto-extract: true` marks such a request.
+
 Nothing is stored until the entire body has matched its signature and digests, and each file has been validated and
 authorized like a separate PutObject. The archive is therefore held in memory. An error while storing, such as an
 exceeded quota, fails the request but leaves the objects that were already stored.

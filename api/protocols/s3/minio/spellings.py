@@ -58,7 +58,11 @@ def normalize_minio_request(
 
 
 def translate_error_like_minio(error: TrilithError, operation: str) -> TrilithError:
-    """Return the error with MinIO's code, if clients or test suites depend on that code."""
+    """Return the error with MinIO's code, if clients or test suites depend on that code.
+
+    Too many tags on an object are BadRequest. An UploadPartCopy whose range is reversed, or only ends after the source,
+    is InvalidArgument. Setting an ACL while ACLs are disabled is NotImplemented.
+    """
     detail = error.detail or {}
     if error.code == "InvalidTag" and detail.get("tags_max") == str(OBJECT_TAGS_MAX):
         return Refused("BadRequest", error.message)
