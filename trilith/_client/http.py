@@ -187,6 +187,7 @@ class HttpClient:
         self._received: http.client.HTTPResponse | None = None
         self._confirmed = access.confirmed_endpoints
         self._proxy: Proxy | None = None
+        self._is_interrupted = False
 
     def __enter__(self) -> Self:
         return self
@@ -211,7 +212,8 @@ class HttpClient:
         )
 
     def interrupt(self) -> None:
-        """Shut the connection down from another thread, so that a pending call fails immediately."""
+        """Shut the connection down from another thread, so that a pending call and all later calls fail at once."""
+        self._is_interrupted = True
         connection = self._connection
         sock = None if connection is None else connection.sock
         if sock is not None:
@@ -532,6 +534,8 @@ class HttpClient:
         return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
 
     def _ensure_connected(self) -> http.client.HTTPConnection:
+        if self._is_interrupted:
+            raise ConnectionAbortedError("another thread has interrupted the client")
         if self._connection is not None and self._connection.sock is not None:
             return self._connection
         proxy = None if self._proxy is None else (self._proxy.host, self._proxy.port)
@@ -540,7 +544,7 @@ class HttpClient:
         connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
         self._server, connection.sock = connect_to_first_available_server(named, self._connect, self._timeout_s)
         self.endpoint = self._server.endpoint
-        if self._connection is not connection:
+        if self._connection is not connection or self._is_interrupted:
             connection.close()
             raise ConnectionAbortedError("another thread has closed the client")
         if not (self._access.confirmed or self.endpoint in self._confirmed):

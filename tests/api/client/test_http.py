@@ -135,6 +135,17 @@ def test_a_request_can_be_interrupted_by_another_thread(tmp_path: Path, secure: 
         client.interrupt()  # without a request in progress
 
 
+def test_an_interrupted_client_sends_no_later_request() -> None:
+    with scripted(answering(200)) as script:
+        access = ConnectionSettings(script.endpoint, "AK", "SK")
+        with HttpClient(access, pause=lambda _: None) as client:
+            client.interrupt()
+            with pytest.raises(Unavailable, match="interrupted"):
+                put(client)
+        with HttpClient(access) as client:
+            assert put(client) == 200
+
+
 def test_an_early_refusal_stops_the_upload_of_the_body() -> None:
     read = 0
 
