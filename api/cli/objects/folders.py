@@ -68,7 +68,7 @@ def list_files_to_upload(
     A link to a regular file counts as a file. Each path that is left out is printed. The `excluded` paths are
     in neither result, and are not read.
 
-    A file whose name cannot be a key is added to `skipped`.
+    A file whose name cannot be a key, or whose status cannot be read, is added to `skipped`.
     """
     if not folder.exists():
         raise Refused("NoSuchFile", f"{folder} does not exist")
@@ -84,13 +84,15 @@ def list_files_to_upload(
     for root, folders, files in excluded.walk(folder, on_error=fail):
         parent = "".join(f"{name}/" for name in root.relative_to(folder).parts)
         for name in folders + files:
-            if (size := _size_of_regular_file(os.path.join(root, name))) is not None:
-                try:
+            try:
+                if (size := _size_of_regular_file(os.path.join(root, name))) is not None:
                     _require_valid_key(names.Name(target.bucket, prefix + parent + name))
                     found.append(FileToUpload(parent + name, size))
-                except Refused as error:
-                    skipped.errors[str(root / name)] = error
-            elif (path := root / name).is_symlink() or path.is_junction() or not path.is_dir():
+                    continue
+            except Refused as error:
+                skipped.errors[str(root / name)] = error
+                continue
+            if (path := root / name).is_symlink() or path.is_junction() or not path.is_dir():
                 left_out.add(path)
                 print_message(
                     f"left out: {escape_for_terminal(str(path))} "
@@ -101,10 +103,14 @@ def list_files_to_upload(
 
 
 def _size_of_regular_file(path: str) -> int | None:
+    """Return None for anything but a regular file, including a broken link and a file that is gone. Raises Refused
+    (CannotRead) if the path may be a file."""
     try:
         found = os.stat(path)
-    except OSError:
-        return None
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) or os.path.islink(path):
+            return None
+        raise Refused("CannotRead", str(error)) from error
     return found.st_size if stat.S_ISREG(found.st_mode) else None
 
 

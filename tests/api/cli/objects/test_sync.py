@@ -129,6 +129,20 @@ async def test_an_unreadable_folder_does_not_count_as_empty(tmp_path: Path, monk
     assert done.stderr == f"left out: {tree}/deep (Permission denied)\n0 changed, 2 unchanged\n"
 
 
+async def test_a_file_whose_status_cannot_be_read_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree, stat = make_tree(tmp_path / "tree"), os.stat
+
+    def refusing(path: str, **options: bool) -> object:  # as in a folder with the mode 0o444
+        if str(path) == str(tree / "a.txt"):
+            raise PermissionError(errno.EACCES, "Permission denied", path)
+        return stat(path, **options)
+
+    async with commands() as (trilith, _):
+        monkeypatch.setattr(os, "stat", refusing)
+        for command in (("sync",), ("cp", "-r")):
+            assert "a.txt: CannotRead" in (await trilith(*command, str(tree), "s3://default/in", code=8)).stderr
+
+
 async def test_a_download_keeps_links_and_the_files_that_it_fetched_through_them(tmp_path: Path) -> None:
     tree, disk = make_tree(tmp_path / "tree"), make_tree(tmp_path / "disk")
     for name, target in {"disk": disk, "inner": "deep", "file": "a.txt", "broken": "unmounted"}.items():
@@ -244,7 +258,7 @@ async def test_a_file_is_read_again_only_if_it_or_its_object_has_changed(
         async def run(*more: str) -> tuple[int, list[str]]:
             compared.clear()
             done = await trilith("sync", str(tree), "default/in", "--json", *more)
-            return len(json.loads(done.stdout)["changes"]), list(compared)
+            return len(json.loads(done.stdout)["changes"]), sorted(compared)
 
         assert [await run(), await run()] == [(2, []), (0, [])]
         await cluster.put("/objects/in/a.txt", b"ONE")
