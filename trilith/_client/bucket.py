@@ -85,14 +85,14 @@ class Bucket:
         `content` is bytes, text, a `Path`, an open binary file, or an iterable of bytes. A `Path` above 64 MiB is
         uploaded in parallel parts, and after an interruption the same call sends only the missing parts.
 
-        `content_type` defaults to the type of the file's or the key's extension. `headers` are other request headers,
-        such as `Cache-Control` or `x-amz-storage-class`.
+        `content_type` defaults to the type of the key's extension, or else of the `Path`'s. `headers` are other request
+        headers, such as `Cache-Control` or `x-amz-storage-class`.
         """
         target, pool = self._name(key), self._pool
-        sent = uploads.object_headers(content_type, metadata, headers)
+        sent = uploads.object_headers(content_type or uploads.type_of_file(key, content, headers), metadata, headers)
         sent |= uploads.condition_headers(if_match, if_absent=if_absent)
         with pool.connection() as client:
-            if isinstance(content, os.PathLike) and stat.S_ISREG(os.stat(content).st_mode):
+            if isinstance(content, os.PathLike) and stat.S_ISREG((found := os.stat(content)).st_mode) and found.st_size:
                 options = multipart.UploadOptions()
                 stored = multipart.put_file(
                     pool.access, client, Path(content), target, NoMeter(), sent, options, lambda _: None
@@ -145,11 +145,17 @@ class Bucket:
         key: str,
         *,
         source_bucket: str | None = None,
+        headers: Mapping[str, str] | None = None,
         if_match: str | None = None,
         if_absent: bool = False,
     ) -> Written:
-        """Copy the object `source` to `key` inside the cluster, with its metadata. The conditions apply to `key`."""
-        sent = copy_headers(Name(self.name if source_bucket is None else source_bucket, source))
+        """Copy the object `source` to `key` inside the cluster, with its metadata. The conditions apply to `key`.
+
+        As in S3, the copy gets its bucket's default encryption and not that of `source`, unless `headers` has
+        `x-amz-server-side-encryption`.
+        """
+        sent = uploads.object_headers(None, None, headers)
+        sent |= copy_headers(Name(self.name if source_bucket is None else source_bucket, source))
         sent |= uploads.condition_headers(if_match, if_absent=if_absent)
         return self._pool.send("PUT", object_path(self._name(key)), Written, headers=sent)
 
@@ -187,6 +193,7 @@ class Bucket:
 
     def share(self, key: str, expires: timedelta | None = timedelta(hours=1)) -> Link:
         """Create a revocable link to an object, or to a folder if `key` ends with a slash. None never expires."""
+        self._name(key)  # for the server, the empty key is the entire bucket
         if expires is not None and expires <= timedelta(0):
             raise ValueError(f"a link must expire in the future, not in {expires}")
         request = {"key": key, "expires_s": 0 if expires is None else ceil(expires.total_seconds())}

@@ -39,10 +39,14 @@ _renaming = threading.Lock()
 
 
 def put_file(client: HttpClient, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
-    """Upload a regular file in one request, using the size that it has when it is opened."""
+    """Upload a regular file in one request, using the size that it has when it is opened. Raises Refused (NotAFile)
+    for a file that reports no size."""
     require_regular_file(file)
     with file.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size
+        if not size and opened.read(1) and not (size := os.fstat(opened.fileno()).st_size):
+            raise Refused("NotAFile", f"{file} has content but no size, as in /proc; upload it as a stream instead")
+        opened.seek(0)
         sources: list[_HashingProgressReader] = []
 
         def source() -> _HashingProgressReader:

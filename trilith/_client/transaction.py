@@ -72,6 +72,7 @@ class Transaction:
         """Store an object, as `Bucket.put` does. Large content is uploaded now, and stays invisible until the
         commit."""
         target = self._target(key, bucket, if_match, if_absent)
+        content_type = content_type or uploads.type_of_file(key, content, headers)
         with closing(uploads.iter_parts(content)) as parts:
             first = memoryview(next(parts))
             if self._inline_bytes + len(first) <= _INLINE_BYTES_MAX:  # such a small part is the only one
@@ -128,6 +129,8 @@ class Transaction:
         self, key: str, *, if_match: str | None = None, if_absent: bool = False, bucket: str | None = None
     ) -> None:
         """Require a condition on an object that the transaction does not change."""
+        if if_match is None and not if_absent:
+            raise ValueError('check needs if_match or if_absent; if_match="*" requires that the object exists')
         self._operations.append(schema.CheckOperation(**self._target(key, bucket, if_match, if_absent)))
 
     def _target(self, key: str, bucket: str | None, if_match: str | None, if_absent: bool = False) -> _Target:

@@ -20,6 +20,7 @@ from trilith._client.objects import checksum_header
 from trilith._client.parts import PART_BYTES, Upload
 from trilith._client.paths import object_path, part_path
 from trilith._errors import Refused, TrilithError
+from trilith._protocol.content_types import guess_content_type
 from trilith._protocol.schema import PartEntry
 
 type Content = bytes | bytearray | memoryview | str | os.PathLike[str] | io.Reader[bytes] | Iterable[bytes]
@@ -49,6 +50,17 @@ def object_headers(
             raise Refused("InvalidHeader", f"{name!r} has characters that are not allowed in the name of a header")
     sent = {name.title(): value for name, value in given.items()}
     return sent if content_type is None else sent | {"Content-Type": content_type}
+
+
+def type_of_file(key: str, content: Content, headers: Mapping[str, str] | None) -> str | None:
+    """Return the default content type of a path, or None for other content, whose type the server takes from the key.
+
+    The key comes first, because the file may have a temporary name.
+    """
+    if not isinstance(content, os.PathLike) or "content-type" in map(str.lower, headers or ()):
+        return None
+    by_key = guess_content_type(key)
+    return guess_content_type(os.fspath(content)) if by_key == "application/octet-stream" else by_key
 
 
 def condition_headers(if_match: str | None, *, if_absent: bool) -> dict[str, str]:

@@ -1,8 +1,10 @@
 """`trilith.Client` against scripted servers: how it finds a cluster, and what it does when a connection breaks."""
 
 import hashlib
+import sys
 from base64 import b64encode
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,10 +13,14 @@ import trilith
 from api.client import logins
 from tests.api.client.http_script import answering, scripted
 from tests.api.refusals import raises_code
-from trilith._client import http
+from trilith._client import http, objects
+from trilith._client.names import Name
 from trilith._client.profiles import Profile
+from trilith._client.progress import NoMeter
+from trilith._client.settings import ConnectionSettings
 
 DIGEST = f'ETag: "e"\r\nRepr-Digest: sha-256=:{b64encode(hashlib.sha256(b"hello").digest()).decode()}:\r\n'
+WRITTEN = b'{"key": "x", "etag": "e", "created": "2026-01-01T00:00:00Z", "version_id": null}'
 
 
 @pytest.fixture(autouse=True)
@@ -75,3 +81,45 @@ def test_a_write_is_not_retried_once_the_cluster_may_have_forgotten_its_result(m
             box_at(script).delete("x")
         box_at(script).delete("y")
     assert [seen.target[-1] for seen in script.seen] == ["x", "y"]
+
+
+def test_an_empty_key_does_not_share_the_entire_bucket():
+    with scripted() as script, raises_code(trilith.Refused, "InvalidKey"):
+        box_at(script).share("")
+
+
+def test_a_check_needs_a_condition():
+    with scripted() as script, pytest.raises(ValueError, match="if_match"), box_at(script).transaction() as change:
+        change.check("x")
+
+
+@pytest.mark.parametrize(
+    ("key", "file", "headers", "expected"),
+    [
+        ("a.html", "tmp123", None, "text/html"),
+        ("a", "cat.png", None, "image/png"),
+        ("a.html", "cat.png", {"content-type": "text/plain"}, "text/plain"),
+    ],
+)
+def test_a_file_gets_the_type_of_its_key_or_else_of_its_name(tmp_path, key, file, headers, expected):
+    (tmp_path / file).write_text("x")
+    with scripted(answering(200, WRITTEN)) as script:
+        box_at(script).put(key, tmp_path / file, headers=headers)
+    assert script.seen[0].header("Content-Type") == expected
+
+
+def test_a_copy_can_request_encryption():
+    with scripted(answering(200, WRITTEN)) as script:
+        box_at(script).copy("a", "b", headers={"x-amz-server-side-encryption": "AES256"})
+    assert script.seen[0].header("x-amz-server-side-encryption") == "AES256"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_file_that_reports_no_size_is_not_stored_empty():
+    file = Path("/proc/version")
+    with scripted(answering(200, WRITTEN)) as script:
+        box_at(script).put("x", file)
+    assert int(script.seen[0].header("Content-Length")) >= len(file.read_bytes())
+    client = http.HttpClient(ConnectionSettings(script.endpoint, "AK", "SK"))
+    with client, raises_code(trilith.Refused, "NotAFile"):
+        objects.put_file(client, file, Name("box", "x"), NoMeter(), {})
