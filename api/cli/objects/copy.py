@@ -36,7 +36,7 @@ from api.cli.options import (
 )
 from api.cli.output import print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
-from api.client import names
+from api.client import comparison, names
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
 from cluster.errors import Refused
@@ -48,8 +48,8 @@ from trilith._client.settings import ConnectionSettings
 from trilith._protocol.schema import ObjectEntry
 
 type Direction = Literal["upload", "download", "inside"]
-type _Copy = tuple[names.Name, names.Name, bool]
-"""The source and the target of a copy, and whether the object is known to be small."""
+type _Copy = tuple[names.Name, names.Name, ObjectEntry | None]
+"""The source and the target of a copy, and the entry of the source if it was listed."""
 
 _MISSING_BUCKET_CODES = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 
@@ -299,7 +299,10 @@ def _copy_inside_store(
         ends = f"{copied['source']} to {copied['bucket']}/{copied['key']}"
         return f"{'would copy' if plan else 'copied'} {escape_for_terminal(ends)}"
 
-    def copy(origin: names.Name, goal: names.Name, client: HttpClient, _: object = None) -> Steps[dict[str, Any]]:
+    def copy(
+        origin: names.Name, goal: names.Name, entry: ObjectEntry | None, client: HttpClient, _: object = None
+    ) -> Steps[dict[str, Any]]:
+        yield from comparison.require_readable_source(client, origin, entry)
         if plan:
             size = (yield from batches.stat(client, origin))["size"]
             return {"bucket": goal.bucket, "key": goal.key, "size": size, "source": str(origin)}
@@ -315,8 +318,9 @@ def _copy_inside_store(
             Transfers(access, 1 if overlaps else jobs, progress, results.skipped) as transfers,
         ):
             transfers.expect(target, count, count)
-            for origin, goal, is_small in copies():
-                transfers.submit(str(origin), 1, partial(copy, origin, goal), results.add, may_group=is_small)
+            for origin, goal, entry in copies():
+                is_small = entry is not None and entry.size <= SMALL_BYTES
+                transfers.submit(str(origin), 1, partial(copy, origin, goal, entry), results.add, may_group=is_small)
 
     source, folder = sources[0], names.parse_name(target)
     results, prefix = Results(line, as_json=as_json, quiet=quiet, plan=plan), names.with_trailing_slash(folder.key)
@@ -325,10 +329,10 @@ def _copy_inside_store(
         warn(leading_slash_warning(folder.key))
         if len(sources) > 1:
             origins, into = [*map(names.parse_name_with_key, sources)], names.Name(folder.bucket, prefix)
-            copy_all(len(origins), lambda: ((one, names.copy_destination(into, one.key), False) for one in origins))
+            copy_all(len(origins), lambda: ((one, names.copy_destination(into, one.key), None) for one in origins))
         elif not recursive:
             ends = names.parse_name_with_key(source, version), names.copy_destination(folder, source)
-            results.add(run_alone(copy(*ends, client)))
+            results.add(run_alone(copy(*ends, None, client)))
         else:
             origin = names.parse_name(source, is_partial=is_partial)
             if not (listing := StoredListing(_objects_to_copy(client, origin, prefix))):
@@ -338,7 +342,7 @@ def _copy_inside_store(
 
 
 def _objects_to_copy(client: HttpClient, origin: names.Name, prefix: str) -> Iterator[ObjectEntry]:
-    for entry in listings.select_objects(client, origin):
+    for entry in listings.select_objects(client, origin, checked=True):
         if prefix or names.relative_key(origin.key, entry.key):
             yield entry
         else:
@@ -348,4 +352,4 @@ def _objects_to_copy(client: HttpClient, origin: names.Name, prefix: str) -> Ite
 def _recursive_copies(listing: StoredListing, origin: names.Name, folder: names.Name) -> Iterator[_Copy]:
     for entry in listing:
         goal = names.Name(folder.bucket, folder.key + names.relative_key(origin.key, entry.key))
-        yield names.Name(origin.bucket, entry.key), goal, entry.size <= SMALL_BYTES
+        yield names.Name(origin.bucket, entry.key), goal, entry

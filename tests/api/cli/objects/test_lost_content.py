@@ -132,3 +132,17 @@ async def test_a_checked_listing_looks_up_no_object_that_is_stored_in_the_metada
         await cluster.put("/objects/chunked", bytes(cluster.config.limits.inline_bytes + 1))
         await cluster.get("/objects", trilith_check_content="true")
     assert looked_up == ["chunked"]
+
+
+async def test_no_copy_replaces_a_readable_object_by_a_lost_one():
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/from/a", OLD)
+        await cluster.wait_for_copies("from/a", 3)
+        await lose(cluster, 3)
+        await cluster.put("/objects/to/a", NEW)
+        for command in (("sync", "--delete"), ("cp", "-r")):
+            done = await trilith(*command, "s3://default/from/", "s3://default/to/", code=8)
+            assert "from/a: ContentLost" in done.stderr
+        for command in (("cp",), ("mv", "--overwrite")):
+            assert "ContentLost" in (await trilith(*command, "s3://default/from/a", "s3://default/to/", code=1)).stderr
+        assert (await cluster.get("/objects/to/a")).body == NEW
