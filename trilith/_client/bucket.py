@@ -106,7 +106,12 @@ class Bucket:
         if offset < 0 or (length is not None and length < 1):
             raise ValueError(f"offset must be at least 0, and length at least 1, not {offset} and {length}")
         download = Download(self._pool, self._name(key, version_id))
-        content = b"".join(download.pieces(offset, None if length is None else offset + length, GIB))
+        try:
+            content = b"".join(download.pieces(offset, None if length is None else offset + length, GIB))
+        except Refused as error:
+            if offset or error.code != "InvalidRange":
+                raise
+            content = b"".join(download.pieces())[:length]  # HTTP has no range of an empty object
         found = {name.lower(): decode_header_value(value) for name, value in download.headers.raw_items()}
         metadata = {
             name.removeprefix(_METADATA_PREFIX): value

@@ -512,10 +512,12 @@ class HttpClient:
         path = target.partition("?")[0]
         detail = {"status": str(status)}
         if body is None:
-            title = _HTML_TITLE.search(raw)
+            s3_error = _XML_MESSAGE.search(raw)
+            title = s3_error or _HTML_TITLE.search(raw)
             text = (title[1] if title else raw)[:200].decode("utf-8", "replace").strip()
             message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
             message += "; a proxy has responded, but it may not reach the server" * (status in (502, 504))
+            message += "; this seems to be another S3 server, but the client needs Trilith" * bool(s3_error)
             return _error_class_for_status(method, status)(
                 _STATUS_CODES.get(status, f"Http{status}"), message, detail=detail
             )

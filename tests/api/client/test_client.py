@@ -63,6 +63,20 @@ def test_a_broken_download_continues_at_the_same_byte_of_the_same_object():
     assert (script.seen[1].header("Range"), script.seen[1].header("If-Match")) == ("bytes=2-", '"e"')
 
 
+def test_the_first_bytes_of_an_empty_object_are_empty():
+    with scripted(answering(416, headers="X-Error-Code: InvalidRange\r\n"), answering(200)) as script:
+        assert box_at(script).get("x", length=9).content == b""
+
+
+def test_another_s3_server_is_named_as_the_cause():
+    refusal = answering(400, b"<Error><Message>Unsupported</Message></Error>")
+    with (
+        scripted(refusal) as script,
+        pytest.raises(trilith.Refused, match="400: Unsupported; this seems to be another"),
+    ):
+        box_at(script).get("x")
+
+
 def test_a_wrong_checksum_is_raised_before_the_last_bytes_are_read():
     with scripted(answering(200, b"hallo", headers=DIGEST)) as script, pytest.raises(trilith.Corrupt):
         box_at(script).open("x")
