@@ -810,7 +810,10 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes an access key."""
+    """The body of a request that changes an access key.
+
+    An omitted field keeps its value, and an `expires` of null removes the expiry time.
+    """
 
     active: bool | None = None
     expires: str | msgspec.UnsetType | None = msgspec.UNSET

@@ -192,6 +192,7 @@ class Store:
             self._is_layout_repaired = True
 
     def _try_repair_layout(self) -> bool:
+        """Return whether the layout is repaired. On a full or read-only disk, that waits until it accepts writes."""
         with suppress(Unavailable):
             self._repair_layout()
         return self._is_layout_repaired

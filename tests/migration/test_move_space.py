@@ -1,4 +1,7 @@
-"""A move with the least free space that its plan accepts, on small file systems with data that a real MinIO wrote."""
+"""A move with the least free space that its plan accepts, on small file systems with data that a real MinIO wrote.
+
+The move is killed at each of the `KILL_POINTS`, and must finish at the next start.
+"""
 
 import hashlib
 import os

@@ -1,6 +1,7 @@
 """The output of `trilith stat --chunks`: the chunks of an object, with the disk, file and state of each replica.
 
-`--json` has the complete chunk ids, and their positions in the object.
+The disks read and verify every replica, so the command takes about as long as a download. `--json` has the complete
+chunk ids, and their positions in the object.
 """
 
 import sys

@@ -27,7 +27,10 @@ With this budget, the buffers of a process have their full size, so the first pr
 
 
 def processes_max(limits: Limits, budget_bytes: float) -> int:
-    """Return how many API processes, including the first, the CPU cores and the shared memory budget allow."""
+    """Return how many API processes, including the first, the CPU cores and the shared memory budget allow.
+
+    That is at most one per core and per GiB of memory, and at most `DEFAULT_APIS_MAX`.
+    """
     each = PROCESS_BYTES + max(_BUDGET_BYTES_MIN, 2 * memory_budget.transfer_memory_bytes_max(limits))
     by_memory = min((budget_bytes + PROCESS_BYTES) / each, machine.memory_bytes() / max(GIB, each))
     by_daemons = limits.rpc_connections_max / (2 * limits.chunk_connections_max)

@@ -152,6 +152,7 @@ class Reconciler:
             self._triggers.record_obstacle_may_be_gone()
 
     def workers(self, epoch: int) -> list[Worker]:
+        """Return the workers of the steward that holds the lease. They also repair the chunks that daemons report."""
         self._triggers = ReplicaScanTriggers()
         # Discard the progress of a repair that was interrupted under an earlier lease. Storing it would use the old
         # epoch, and the metadata's refusal would end the new lease.

@@ -438,6 +438,7 @@ class Repair:
         return False
 
     async def _wait_for_rate_limit(self, size: int) -> None:
+        """Wait until `repair_bytes_per_s` allows `size` bytes. A decoded stripe counts with the size of its chunk."""
         record_step_progress()
         if self._bytes_per_s is not None:
             await self.pace.wait(size, self._bytes_per_s)

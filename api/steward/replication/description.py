@@ -92,7 +92,10 @@ def _split_into_parts(size: int, part_bytes: int) -> list[UploadPiece]:
 
 def origin_header_fits(version: Version) -> bool:
     """Return whether a version's user metadata stays within S3's size limit if the `ORIGIN_METADATA_HEADER` header is
-    added."""
+    added.
+
+    If it does not, the replica is sent without that header, and may arrive twice after a lost response.
+    """
     sizes = {name: len(value) for name, value in object_headers(version) if name.startswith(METADATA)}
     return (
         sum(len(name) + size for name, size in (sizes | {ORIGIN_METADATA_HEADER: _ORIGIN_BYTES_MAX}).items())

@@ -1,4 +1,4 @@
-"""Records changes of objects in the change feed of their bucket."""
+"""Records changes of objects in the change feed of their bucket. An overwrite is a single change."""
 
 from msgspec.structs import replace
 

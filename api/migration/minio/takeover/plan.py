@@ -54,6 +54,8 @@ _RESTART_TOLERANCE_BYTES = 4 * MIB
 of folders. Without this tolerance, a restart could refuse a plan that the first start has accepted."""
 
 _LONG_DOWNTIME_S = 3600
+"""The expected downtime from which the plan advises an import while MinIO keeps serving."""
+
 _BUCKETS_SHOWN, _KEPT_SHOWN = 20, 4
 
 ACCEPT_LOSSES_VARIABLE = "TRILITH_ACCEPT_LOSSES"

@@ -3,8 +3,8 @@
 * A change is in effect on this host when the call returns. It reaches other hosts as `trilith settings set` does.
 * A change affects only the settings and targets of its subsystem.
 * An environment variable set at startup overrides a stored key, as in MinIO.
-* Keys that only tune MinIO are stored but have no effect. Enabling a protection or a feature that Trilith lacks is
-  refused.
+* Keys that only tune MinIO are stored but have no effect, such as `scanner`, `heal`, `site name` and `subnet`. Enabling
+  a protection or a feature that Trilith lacks is refused.
 """
 
 import re

@@ -119,8 +119,8 @@ async def _policies_listed_in_claim(
 ) -> list[str]:
     """Return the names of the existing policies that a claim lists. Raises Refused (AccessDenied) if there are none.
 
-    The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies are ignored:
-    a company's group AdministratorAccess is meant for AWS.
+    The claim is a list or a comma-separated string. It often lists all groups of a person. So names must match exactly,
+    and AWS's built-in policies are ignored: a company's group AdministratorAccess is meant for AWS.
     """
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
