@@ -9,8 +9,6 @@ Fewer zones can stop writes: an erasure code or a storage class may need more di
 zones are merged only if every scheme in use can still be written. That must also hold once additional hosts, with one
 disk each, have brought the cluster to three zones (`metaraft.protocol.zones`). An invitation refuses a host whose disks
 are too few for that. Until the merge, the cluster is degraded.
-
-An upload that began before the merge may have all its replicas on one host. Its commit is then refused with PutAgain.
 """
 
 import re

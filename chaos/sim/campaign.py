@@ -144,7 +144,7 @@ def sum_results_file(file: Path) -> SeedBatchResults:
 
 
 def format_report(tally: SeedBatchResults) -> str:
-    """Format the combined results of several seeds as a readable report."""
+    """Format the combined results of several seeds as a readable report. It omits a fault that was never triggered."""
     faults = {
         name.removeprefix(FAULT_PREFIX): count for name, count in tally.counts.items() if name.startswith(FAULT_PREFIX)
     }

@@ -1,5 +1,7 @@
 """The records of `trilith server` about its layout: the owner's choices, and the state of a change of its drives.
 
+`layout.json` has the layout of the drives, and any change of drives in progress.
+
 A **default** is the redundancy scheme of new buckets as a string: a number of copies such as `3`, or an erasure coding
 such as `2+2`. `cluster.planner` decides the layout.
 """

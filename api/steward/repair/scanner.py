@@ -55,7 +55,8 @@ REMEMBERED_IDS_MAX = 10_000
 files)."""
 
 SAMPLED_MAX = 10_000
-"""Number of chunks whose placement each scan computes, as a sample of all chunks."""
+"""Number of chunks whose placement each scan computes, as a sample of all chunks. If one of them is on the wrong disk,
+the next pass computes the placement of all chunks."""
 
 HEAD_START_S = 2.0
 """After a second disk failure, the search for the most endangered chunks runs alone for this long before other repair

@@ -29,6 +29,7 @@ from cluster.errors import Refused
 from metaraft.storage.stamp import database_file_path
 
 POLL_S = 1.0
+"""How often the simulator reads the status during the faults."""
 
 _TRAILER = struct.Struct("<32sQBBBB8s")
 
