@@ -104,6 +104,8 @@ def open_environment(
     is private and temporary. It then has no lock file, whose memory map would raise SIGBUS on a full drive, and it may
     have only one transaction at a time.
 
+    A member turns `readahead` off, because each lookup would otherwise read hundreds of unneeded pages.
+
     Without `map_bytes`, the map has twice the size of the drive, so that it is still large enough after the drive is
     enlarged. On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less.
 

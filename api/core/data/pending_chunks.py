@@ -3,7 +3,8 @@
 Renewing a chunk protects it from garbage collection. The chunks are renewed every `timings.renew_s` until the commit,
 and once more if the commit is refused with PutAgain. While a disk is nearly full, the steward deletes unreferenced
 chunks after only `timings.horizon_full_s`. So while any disk is nearly full or any daemon does not respond, the chunks
-are renewed `RENEWALS_WHEN_FULL` times in that period.
+are renewed `RENEWALS_WHEN_FULL` times in that period. The stored parts of a multipart upload need no renewal, because
+each is referenced as soon as it is acknowledged.
 """
 
 from itertools import batched

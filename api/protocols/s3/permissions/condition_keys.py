@@ -3,9 +3,10 @@
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3'; IAM User Guide, 'AWS global condition context
 keys'. The authorizer keeps only the keys that apply to the action being authorized.
 
-`s3:x-amz-copy-source` has the form `BUCKET/KEY`, without percent-encoding. In DeleteObjects, `s3:if-match` is the ETag
-of each entry. PutBucketTagging sets neither `aws:RequestTag` nor `aws:TagKeys`. `s3:ObjectCreationOperation` is false
-for the start of a multipart upload and for its parts. `s3:TlsVersion` is set only for a direct TLS connection.
+Only presigned URLs and upload forms have `s3:signatureAge`. `s3:x-amz-copy-source` has the form `BUCKET/KEY`, without
+percent-encoding. In DeleteObjects, `s3:if-match` is the ETag of each entry. PutBucketTagging sets neither
+`aws:RequestTag` nor `aws:TagKeys`. `s3:ObjectCreationOperation` is false for the start of a multipart upload and for
+its parts. `s3:TlsVersion` is set only for a direct TLS connection.
 """
 
 from collections.abc import Mapping
