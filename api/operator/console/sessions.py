@@ -5,6 +5,7 @@ A session has no permissions of its own. Each request is given the session's cre
 any other request. A session therefore stops working when its access key is removed, is deactivated or gets a new
 secret, when its role is deleted, or when it expires. No process stores session state, so each request of a browser may
 go to a different host. The metadata records the sessions that were signed out, and each request checks those records.
+Links and temporary credentials that a session has obtained stay valid after a sign-out, until they expire.
 """
 
 import secrets

@@ -1,8 +1,9 @@
 """Compares a bucket with its replication target: first each version with its replica, then the target's keys with the
 bucket.
 
-Each step handles one page, and commits the differences that it found together with the next position. A version that
-changes during its comparison is not reported, because that change is already in the replication backlog.
+A verification takes at least one request per version. Each step handles one page, and commits the differences that it
+found together with the next position. A version that changes during its comparison is not reported, because that change
+is already in the replication backlog.
 """
 
 import hashlib

@@ -1,5 +1,8 @@
 """Maps MinIO's users from LDAP and OpenID Connect to identities in this cluster (`api.core.access.external`). Does no
-I/O."""
+I/O.
+
+Their policies and keys work once the same LDAP directory, or the same OpenID Connect client, is configured here.
+"""
 
 from typing import Literal, NamedTuple
 
