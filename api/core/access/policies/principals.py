@@ -5,7 +5,8 @@ role or session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `
 
 The name of a deleted user or role can be reused. So a stored policy is bound to the incarnations (unique ids) of the
 users and roles that it lists. A caller therefore has three names: its ARN, its ARN with its incarnation
-(`arn_with_unique_id`), and that incarnation under `ANY_NAME`, by which a restriction follows a renamed user.
+(`arn_with_unique_id`), and that incarnation under `ANY_NAME`, by which a restriction follows a renamed user. A
+condition on `aws:PrincipalArn` compares only names, so it also matches a new user with the same name.
 
 Unlike in AWS, a policy keeps showing the old ARN of a deleted or renamed user, so that ARN must be corrected before the
 policy is set again. A change of the bucket's access mode or public folders does not bind the policy again.

@@ -66,6 +66,7 @@ class VeeamDocuments:
         return Response(200 if span is None else 206, tuple(headers), sent, length=len(body))
 
     async def _capacity_document(self, request: S3Request) -> bytes:
+        """The available space is the cluster's usable space, or the rest of a quota if that is less."""
         found = await self._operations.buckets.find(request.bucket, request.call)
         quotas = await self._operations.quotas.quotas_for_bucket(found.bucket, request.call)
         left = (one.limit.bytes - one.used.bytes - uploading for one, uploading in quotas.items() if one.limit.bytes)
