@@ -28,7 +28,7 @@ def post_long_running_request[T](
         response = client.send_json("POST", path, body, headers=headers)
         try:
             document = msgspec.json.decode(response.body(), type=dict[str, Any])
-        except (Unavailable, msgspec.DecodeError) as error:
+        except (OutcomeUnknown, msgspec.DecodeError) as error:
             lost = OutcomeUnknown if changes else Unavailable
             raise lost(
                 "ConnectionLost", "the connection was lost before the result arrived; run this command again"

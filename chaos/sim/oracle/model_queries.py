@@ -9,7 +9,17 @@ from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, chunk_ids_of_parts, re
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
 from cluster.feature_level import LEVEL
 from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
-from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
+from metaraft.protocol.model import (
+    AssembledBody,
+    Bucket,
+    ChunkRef,
+    Inline,
+    Parts,
+    SpaceInfo,
+    UploadedPart,
+    Usage,
+    Version,
+)
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
@@ -148,7 +158,15 @@ def _common_prefix(key: str, query: ListObjects) -> str | None:
 
 def _to_listed_object(key: str, version: Version) -> ListedObject:
     return ListedObject(
-        key, version.revision, version.created_ms, version.size, version.etag, version.content_type, version.owner, None
+        key,
+        version.revision,
+        version.created_ms,
+        version.size,
+        version.etag,
+        version.content_type,
+        version.owner,
+        None,
+        is_inline=isinstance(version.body, Inline),
     )
 
 

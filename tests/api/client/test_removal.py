@@ -29,5 +29,5 @@ async def test_the_keys_before_one_that_is_refused_are_deleted() -> None:
         for key in ("a1", "a2", "b"):
             await cluster.put(f"/buckets/default/objects/{key}", b"x")
         ann = await user(cluster, "ann", allow("ListBucket", "default"), allow("DeleteObject", "default/a*"))
-        await trilith("rm", "-r", "default", code=4, AWS_ACCESS_KEY_ID=ann.access, AWS_SECRET_ACCESS_KEY=ann.secret)
+        await trilith("rm", "-r", "default", code=8, AWS_ACCESS_KEY_ID=ann.access, AWS_SECRET_ACCESS_KEY=ann.secret)
         assert [entry["key"] for entry in (await cluster.get("/buckets/default/objects")).json["objects"]] == ["b"]
