@@ -1,6 +1,9 @@
 """Containers with little memory and half a core take bursts of transfers, and no process is killed.
 
 With `-s`, each test prints the peak of the memory that the kernel cannot reclaim.
+
+The peak is anonymous and shared memory. The test with three hosts needs an idle machine, because otherwise some of its
+uploads wait too long in the queue and get 503.
 """
 
 import itertools

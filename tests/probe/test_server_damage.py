@@ -1,4 +1,8 @@
-"""Damage to each file of a stopped server, and copies of a running one. With `-s`, the tests print their counts."""
+"""Damage to each file of a stopped server, and copies of a running one. With `-s`, the tests print their counts.
+
+A file gets a flipped bit or a block of zeros, or is truncated or deleted. The copies are made with tar, rsync and `cp
+-a` while clients write, and every fourth copy waits for a compaction before it reads the packs.
+"""
 
 # ruff: noqa: T201 - the counts
 

@@ -17,6 +17,6 @@ pauses during a repair.
 
 The simulated disk has far fewer than 17 million files, and the total time is extrapolated from the repair rate. The
 steward's search reads as many metadata rows for each lost file as it would in a full cluster. The measurement ends when
-every chunk has all its replicas or fragments again. It does not include the replica scan that follows, or moving the
-files to their final disks.
+every chunk has all its replicas or fragments again. It includes the 15 minutes until the disk counts as absent, but not
+the replica scan that follows, or moving the files to their final disks.
 """

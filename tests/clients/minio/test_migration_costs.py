@@ -2,6 +2,10 @@
 
 TRILITH_SMALL_OBJECTS and TRILITH_LARGE_OBJECTS set the numbers of objects. With TRILITH_MINIO_VOLUMES, the filled
 volumes stay in that folder for later runs.
+
+The time of a takeover includes the scan of MinIO's files and the server's second start, but not the start of an empty
+server. Its memory is the sum of the peaks of all processes. Large objects are taken over faster than a client can
+upload them, because a takeover computes no SHA-256.
 """
 
 import os
