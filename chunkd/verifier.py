@@ -8,6 +8,9 @@ Rules:
   `limits.verified_after_read_max` in total. A restart forgets which replicas were verified.
 * Any other read may cause a spot check (`api.core.data.read_notices`). Spot checks have a small budget of their own,
   and evict nothing from the page cache.
+
+A verification reads past the page cache. A cache below the file system, such as that of a RAID controller or of ZFS,
+may still serve the read.
 """
 
 import math

@@ -1,5 +1,10 @@
 """Flags this host's disks as possibly having under-replicated chunks, after a process may have exited without reporting
-missing replicas (`chunkd.under_replicated_flag`)."""
+missing replicas (`chunkd.under_replicated_flag`).
+
+The supervisor tells a restarted API process that it has crashed, and that process tells the daemons. The crash of a
+host shows in the pid files that it leaves behind. The flag covers the remaining cases: an API process that stops while
+no daemon responds, and a supervisor that exits before it has restarted a crashed API process.
+"""
 
 from contextlib import suppress
 from functools import partial

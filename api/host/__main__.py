@@ -1,6 +1,7 @@
 """Entry point of `python -m api.host SPEC`, which runs the supervisor of a host in the background.
 
 Another process, such as `trilith up --detach`, starts this module.
+When another release is installed, the process replaces itself with `trilith up`, which every release has.
 """
 
 import os

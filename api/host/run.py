@@ -3,6 +3,15 @@ signal.
 
 The supervisor stays in memory as long as the host runs. So code that only some starts need is imported where it is
 used.
+
+A start has these steps:
+
+1. A command builds a `HostSpec`. `trilith up` and `trilith autojoin` have one folder, whereas each folder of `trilith
+   server` is a disk. `autojoin` first finds the other hosts, and creates or joins their cluster.
+2. The folders are locked. `api.host.folders` finds the newest copy of the configuration and the keys, and repairs the
+   other copies.
+3. If no folder has a cluster, `api.host.first_start` creates one. `cluster.planner` decides the layout of a server.
+4. `cluster.local.supervisor` starts the other roles, and `api.host.folders.monitor` watches the drives.
 """
 
 import contextlib

@@ -1,9 +1,13 @@
-"""The backup password, with which a backup stores the cluster keys (docs/internals/formats.md).
+"""The backup password, with which a backup stores the cluster keys.
 
 * The password is always one that the owner chose: the one of `trilith backup password`, or else the root password. A
   root password that is generated or well known is not used.
 * scrypt turns the password into an X25519 key pair. The cluster keeps only the public key, so it can wrap a new cluster
   key without the owner, and a stolen host cannot open later backups.
+
+The wrapped keys are the version 1 (a byte), a salt of 16 bytes, and the text of `cluster.key` encrypted with HPKE
+(RFC 9180). `_derive_key` and `_suite` have the parameters, and `_CONTEXT` is HPKE's `info`. A full backup stores these
+bytes as an unencrypted blob, and a metadata backup has them in front of the host's settings.
 
 All functions block.
 """

@@ -3,6 +3,9 @@ transfers are using.
 
 Any horizon is safe for stored objects (`api.steward.garbage_collector`). The usual delay only protects transfers, and
 `api.core.data.chunks_in_use` protects them in its place.
+
+The regular rounds and the sweep for orphans make the same inquiry while a disk is nearly full, and until the stored
+horizon is as old as usual. An upload that began before an early round renews its chunks when its commit is refused.
 """
 
 from functools import partial

@@ -13,6 +13,8 @@ neither for a huge bucket nor for the thousands of buckets whose daily scans beg
 
 The first step of a scan divides the remaining keys into up to 16 ranges, each of which belongs to a slice. Their bounds
 come from the branch pages of the database, so the ranges have similar sizes for any distribution of keys.
+A steward lists its ranges from the database of a member on its own host, if there is one. Keys that pass the filter
+(`metaraft.query.lifecycle_filter`) are read again with all checks, and the members validate each expiry.
 """
 
 import math

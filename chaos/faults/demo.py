@@ -1,6 +1,8 @@
 """`trilith chaos demo`: runs the kills of `chaos.faults.kills` with a timeline and a verdict for people.
 
 The clients write to a versioned bucket, so that each acknowledged write can be read back at the end.
+
+A write counts as lost unless its version returns exactly its bytes, or its delete marker.
 """
 
 from collections import Counter

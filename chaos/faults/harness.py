@@ -5,6 +5,9 @@ the run.
 cluster, the targets and additional checks, and has `run_fault_rounds` inject its faults one after another. The cluster
 recovers fully between two rounds, so that each fault is measured separately. A fault can miss its target, for example
 if the member that was hit had just lost the leadership. Such a fault is counted as `missed` and repeated.
+
+Every run checks that the history of each key is linearizable, that no acknowledged write is lost, that each body is one
+that was written, that all members end with the same log and set hash, and that writes resume after each fault.
 """
 
 import random

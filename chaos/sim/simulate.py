@@ -3,6 +3,11 @@
 The Raft core, the journal's format and recovery, the state machine, the decisions of the Ready loop, client retries,
 snapshot installation and the checks of direct reads are the real code. The network, the disks, the database, the
 clients and the transfer of snapshots are models.
+
+The network delays, loses and holds messages, and repeats them after a broken connection. The journal's disk loses
+unsynced sectors, fails syncs, fills up and flips bits. A power cut may take the last transactions of the database. A
+member can crash between any two steps of its loop, and at any call to its disk. Some seeds run a scripted scenario,
+such as figure 8 of the Raft paper.
 """
 
 from collections.abc import Callable, Sequence

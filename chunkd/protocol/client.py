@@ -3,6 +3,25 @@
 A hash list is verified against the chunk's id, and each block against the hash list. Verified lists are cached, so the
 next read of the chunk transfers only its blocks. Chunks are content-addressed, so every call is idempotent, and an
 unknown outcome is raised as Unavailable.
+
+The fastest way to move a chunk depends on its size and on where its daemon runs. A **call** is one message on a shared
+connection, and a **transfer** has a connection to itself. Every way verifies every block. Add a new way only if you
+remove one. A chunk is sent:
+
+* in a call with its bytes, up to 256 KiB;
+* in a call that passes shared memory, if it is larger and its daemon is on this host;
+* in a transfer that does not wait for a reply: up to 256 KiB in the background, and up to 3 MiB to another host;
+* otherwise in a transfer that first checks whether the daemon needs the bytes.
+
+A range is fetched:
+
+* from the page cache without the daemon, if it is cached on this host (`chunkd.protocol.cached_files`);
+* in a call that returns the bytes, up to 256 KiB;
+* in a transfer that passes the daemon's open file, if it is larger and on this host;
+* otherwise, and for repair, in a transfer that streams the bytes.
+
+A trio task or a timer costs more than the call for a small chunk. So calls normally use callbacks, and the daemon
+answers from its read loop if the chunk is in a cached pack. Both sides fall back to tasks after a fault.
 """
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence

@@ -20,6 +20,9 @@ A folder without a format file, or with that of another disk, is never used: an 
 configuration has the id of a node's first disk. Each replacement gets a new id, because the metadata still lists the
 replicas of the old disk under the old id. Paths are built here, from integers and 32 raw bytes; no text from the
 network is ever part of a path.
+
+A disk has format 1 until its first pack, then 2, and 3 once a pack has a large record. An earlier release refuses a
+format that it does not know. Every daemon reads all records, so a disk can be copied from a hard drive to an SSD.
 """
 
 import errno

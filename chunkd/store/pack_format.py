@@ -1,4 +1,4 @@
-"""Encodes and decodes a pack, its index and its log. Does no I/O. `docs/internals/chunks.md` describes the design.
+"""Encodes and decodes a pack, its index and its log. Does no I/O. `chunkd.store.packs` describes the design.
 
 All numbers are little endian. Every checksum is a CRC32C that also covers the random salt in the pack's name.
 

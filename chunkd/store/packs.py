@@ -1,4 +1,16 @@
-"""The packed chunks of one disk. `docs/internals/chunks.md` describes the design.
+"""The packed chunks of one disk.
+
+A **pack** is a file of up to 256 MiB to which small chunks are appended, at about 1 % of additional space. Packs are
+local to a disk: chunk ids, placement and garbage collection do not depend on them. These files are in `packs/`:
+
+    NUMBER-SALT.pack    a record for each chunk; if it is lost, repair replaces its replicas
+    NUMBER-SALT.index   the offset of each record in a closed pack; if it is lost, the pack is scanned
+    NUMBER-SALT.log     a **mark** for each deleted, replaced or corrupt record; if it is lost, they become orphans
+    table               the location of every packed chunk; if it is lost, all indexes and logs are read
+
+A delete appends a mark, and the record stays in the trash for `timings.trash_s`. It has then **expired**, and
+`chunkd.store.compaction` frees its space. A chunk's id is enough to verify its bytes, so damage to a header or to the
+block hashes loses no data.
 
 Rules:
 * Until the table is loaded, no chunk is reported as missing. Calls that need the entire table wait for a short time,

@@ -12,6 +12,7 @@ earlier releases can read the file too. In a mirror, log entries follow the foot
 
 A file is used only after every byte has been verified: the footer against its own BLAKE3, the database against the
 BLAKE3 in the manifest, each row against its checksum, and all rows against the set hash.
+A file with an unknown format, an unknown row schema or a higher feature level is refused.
 """
 
 import heapq

@@ -11,6 +11,9 @@ other members.
 The leader keeps the hashes of its writes for the last 256 applied entries, so a database that lags by more is not read.
 A GET or HEAD starts its round as soon as its headers have arrived. If the process sends a query or receives new access
 rules meanwhile, the read waits for a later round, so it never sees rows older than those that authorized it.
+
+Without a local database, the calls of a round may arrive in any order, because each notice is made after the reads have
+arrived. An answer counts only if the notices confirm its sender as the leader, with no pending write to the key.
 """
 
 import mmap

@@ -11,6 +11,18 @@ Rules:
 * When in doubt, the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
   database yet, if the member runs another version, if the cluster is fenced, and after any error. So a corrupt row is
   always handled by the member.
+
+Before it reads, the reader checks four conditions:
+
+1. The notices of a majority of the voters show the leader's term and the committed membership.
+2. The connections to these members are still open.
+3. The hash of the key is not in the leader's notice. Any command other than an object write counts as a write to all
+   keys. For a listing, the database must instead have applied the commit index in that notice. Lookups of buckets,
+   uploads, parts and chunks need that too, but do not wait for it.
+4. The notices are less than three heartbeat intervals old. Safety does not need this, but without it direct reads would
+   keep succeeding in a cluster whose processes hang. A member that only waits for its drive renews its notice.
+
+While a reader is paused inside a transaction, the database cannot reuse pages.
 """
 
 import mmap

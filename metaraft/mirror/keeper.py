@@ -7,6 +7,10 @@ A mirror consists of a **base**, which is a full copy of the database, and the l
 * If all members are on this host and the host has no other drive, the first member keeps a mirror on its own drive, for
   `metaraft.repair`. Only such a mirror is removed before its renewal if the drive has no space for both the old and the
   new one.
+
+New entries are appended once a second. Routine entries wait for another change, so that an idle drive can spin down. A
+base is verified by reading it back, and again every `timings.chunk_scrub_s`. A start reads only the last entries of the
+mirror, and continues from there.
 """
 
 from collections.abc import Callable

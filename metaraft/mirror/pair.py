@@ -14,6 +14,13 @@ drives, and a read needs either one. `metaraft.mirror.pair_records` has the file
   that this drive always has the metadata.
 * A mirror loses entries if its drive loses writes, or is restored from an image. So the member records how far its
   mirror has come. If the old member proves that the new one lacks changes, it is kept, and nothing is served.
+
+So a server that starts with either drive alone serves reads, also with the old member's drive after a failover. With
+two members of which neither has replaced the other, it refuses to start.
+
+A write that was in progress when a drive failed has an unknown outcome, and may be on one drive only. A member that
+starts alone must commit it, because it may have been acknowledged. So a client can read such a write, and lose it if
+the drives then swap roles without ever running together.
 """
 
 import shutil

@@ -1,13 +1,20 @@
-"""Reads mirrors without changing them. All functions block. `docs/internals/formats.md` describes the format.
+"""Reads mirrors without changing them. All functions block.
+
+A mirror is a folder (`cluster.mirror_folders`) with these files:
 
     base       a backup file, followed by a segment in the journal's format
     entries    that segment, in a mirror of release 0.2; it may begin before the base ends
-    setup      the settings of the host (`cluster.local.setup`)
+    setup      the settings of the host (`cluster.local.setup`), with the secrets encrypted under the cluster key
+    notes      JSON that only the member reads (`metaraft.mirror.writer`)
+    complete   only on a server with two drives (`metaraft.mirror.pair_records`)
+    padded     only while zeros may follow the log (`metaraft.mirror.padding`)
 
 The backup and the segment are in one file, so that a tool that copies the drive always gets a matching pair. Each write
 of entries ends with a MARK record, or at a clean stop with a SEAL record, which has the index and term of the last
 entry. All entries are committed, except that the last write of a sole voter may have raced with its journal's sync
 (`metaraft.mirror.synchronous`). Zeros may follow the last record (`metaraft.mirror.padding`).
+
+Readers stop at the first invalid record. It is damage if a later write follows it, and otherwise a torn write.
 """
 
 from collections import deque

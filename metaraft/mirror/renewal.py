@@ -50,6 +50,9 @@ def reason_for_new_base(host: MirrorHost, mirror: MirrorWriter) -> str:
     * `erased`: a key was erased, or an object was encrypted, and the delay for that has passed.
     * `format`: the mirror has an `entries` file, and all members are on this host.
     * `outgrown`: the entries are larger than the base, and above a minimum size.
+
+    The keeper also logs `missing` if there is no mirror that it can continue, as after damage or a Raft snapshot, and
+    `moved` if the mirror's disk is full or drained, or another drive has fewer mirrors.
     """
     copy_s = mirror.base_bytes / (host.config.limits.snapshot_bytes_per_s or ASSUMED_COPY_BYTES_PER_S)
     wait_s = min(max(ERASURE_DELAY_COPIES * copy_s, ERASURE_DELAY_S_MIN), ERASURE_DELAY_S_MAX)

@@ -1,5 +1,13 @@
-"""Data types that describe how chunks are compressed. docs/internals/formats.md specifies the format, and
-`api.core.data.frames` has the compressor. Members only store these values and never decompress data."""
+"""Data types that describe how chunks are compressed. `api.core.data.frames` has the compressor.
+
+Members only store these values and never decompress data. A reference to a chunk has one of two forms:
+
+    [chunk id, offset, length, size of the chunk]             without frames
+    [chunk id, offset, length, [size of the content, ends]]   with frames
+
+`ends` has the offset in the stored chunk at which each frame ends, in three bytes, big-endian. Offset and length refer
+to the uncompressed content, so a range of an object can be copied by copying references.
+"""
 
 from collections.abc import Iterable
 from itertools import accumulate

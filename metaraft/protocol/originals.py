@@ -9,6 +9,7 @@
 
 Only the last two kinds are stored, in a field `stored_id`. No two versions of a key have the same id. The revision
 orders the versions of a key, whatever their ids and dates are.
+A copy, a rename or a restore from a bucket snapshot creates a new id and date, whereas a backup preserves both.
 """
 
 import re

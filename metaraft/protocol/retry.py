@@ -25,6 +25,10 @@ Rules:
   call backs off.
 * A silent member is excluded at the end of the attempt, or as soon as a majority follows another leader
   (`leader_followed_by_majority`).
+
+A member on a fast drive syncs on its event loop, and cannot report its first slow sync. A client on its host learns of
+that sync from the member's notice. If all members block for about four seconds at once, the calls of other clients fail
+as they do without a quorum.
 """
 
 import math

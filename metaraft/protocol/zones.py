@@ -84,7 +84,11 @@ class Zones:
 
     def is_stripe_durable(self, scheme: ErasureCoded, holders: Sequence[Iterable[bytes]]) -> bool:
         """Return whether k distinct fragments survive the loss of any one zone. `holders` has the disks of each
-        fragment."""
+        fragment.
+
+        Counting k + 1 acknowledgements would not be enough. With 4+2 on three hosts, the loss of one host can reduce
+        five fragments to three.
+        """
         return self.worst_failure_domain_loss(holders)[1] >= scheme.k
 
     def worst_failure_domain_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:

@@ -68,7 +68,11 @@ def with_bucket_or_alias_lookup(
     read_past: Callable[[BucketView, Any, int], QueryResult] | None = None,
 ) -> QueryFunction:
     """Wrap a query function like `with_bucket_lookup`, but also accept a snapshot alias as the bucket name. An alias is
-    answered by `read_past`, or by `read` on the bucket's current state if `read_past` is None."""
+    answered by `read_past`, or by `read` on the bucket's current state if `read_past` is None.
+
+    A name is resolved as an alias only if no bucket has it, so aliases cost reads of the current state nothing. It is
+    resolved again in each query.
+    """
 
     def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         bucket = find_bucket(rows, query.bucket)

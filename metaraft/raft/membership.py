@@ -21,6 +21,23 @@ Rules:
 
 Source: Ongaro's dissertation, 4.1 to 4.2; his 'bug in single-server membership changes' (raft-dev, 2015) for the entry
 of the leader's own term.
+
+Why a replacement is safe:
+
+1. Any two majorities share a voter. They share a slot, and a slot that is being replaced belongs to no majority. The
+   danger is that the old incarnation counts in one majority and its successor in the other. But `PromoteLearner` is
+   appended only after `ReplaceVoter` is committed. By then a majority without that slot ignores the old incarnation,
+   and the remaining members are too few to elect or commit, even together with it.
+2. No entry that the old incarnation acknowledged is lost. Its acknowledgements counted only for entries before
+   `ReplaceVoter`. The leader has those, and the successor becomes a voter only after its log reaches `ReplaceVoter`.
+3. The successor does not need the old incarnation's votes. It votes only in the term of `ReplaceVoter` or later, where
+   they do not count.
+4. Each response names the incarnation that it is addressed to. Otherwise a term could have two leaders.
+5. Members with empty disks cannot form a cluster. A successor does not vote until an entry assigns it the slot, and no
+   incarnation is created twice (`metaraft.members.replacement_state`).
+
+A new leader commits an entry of its own term first, because an earlier leader could otherwise return with a different
+change. An added member is named `meta-SLOT`, so a member that has missed a change never confuses two slots.
 """
 
 from collections.abc import Mapping

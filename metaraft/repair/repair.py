@@ -4,6 +4,10 @@
 * A state that is known to lack changes is accepted only if it continues a member's own database, or if the folders are
   a copy. Otherwise nothing is changed, because `trilith recover` may be able to save more.
 * A member or a mirror whose history conflicts with most others is neither used nor changed (`metaraft.raft.history`).
+
+A repair needs free space for a second database, and the next start finishes an interrupted one. The result is known to
+be complete if the end of the journal is intact, or if it reaches the last index that a clean stop has recorded. The log
+and the status report the cause, the sources and whether it is complete.
 """
 
 import shutil

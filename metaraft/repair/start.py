@@ -1,6 +1,7 @@
 """How a member's process handles damage: before it opens its files, when it finds damage, and when it stops.
 
-* A cluster's only member repairs any damage.
+* A cluster's only member repairs any damage. If it finds damage while it runs, it records that and exits with 75, so
+  that the supervisor restarts it. At the sixth damage within an hour, or if it cannot repair, it exits with 74.
 * Several members are repaired only together. That requires that all are on this host, that none is running, and that
   their folders are a copy or are from different times. Each running member holds a shared host-wide lock, and a member
   that repairs holds that lock exclusively.

@@ -6,6 +6,9 @@ frozen. It kills the process if the file system has aborted, or is a full copy-o
 LMDB expects the data file and the lock file in one folder, so it gets a temporary folder with two symbolic links. A
 process must keep the descriptor of the lock file open until it has closed the database: closing any descriptor of a
 file releases all of the process's locks on it (fcntl(2)).
+
+The member passes the table to its direct readers. Another program would not share it, and so must not open the database
+of a running member.
 """
 
 import os

@@ -2,6 +2,10 @@
 
 The owner of a transaction must call `confirm` before it uses a result. Transactions are opened with `buffers`, because
 only the address of a long value shows which pages it is in.
+
+LMDB reads the file itself. So each page is verified before LMDB reads it, and again before the result is used, because
+the kernel may have read it again in between. That includes LMDB's list of free pages, since an older list would make
+LMDB overwrite rows.
 """
 
 from bisect import bisect_right

@@ -5,6 +5,7 @@ index these ids.
 
 **A version has a GIVEN_ID row if and only if its stored id does not begin with its revision.** The row stays while a
 snapshot or the history preserves the version. So an id that was deleted and used again may have several rows.
+`trilith check` compares these rows with the versions, and a salvage rebuilds them.
 """
 
 from collections.abc import Iterator

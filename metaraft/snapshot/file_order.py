@@ -9,6 +9,11 @@ page. This module is an external merge sort (Knuth, The Art of Computer Programm
 3. It merges the runs. Free pages look like leaves too, so only the leaves that the tree references are used.
 
 One read transaction stays open during steps 1 and 2, so the database grows by the pages that are written meanwhile.
+
+The runs are compressed, and lie in unnamed files. The finished copy is in key order, so its verification reads
+sequentially too. A copy does not sort a database that fits into the page cache, but loads it. It keeps to the key
+order, at the cost of the seeks, if the drive lacks space for the runs, if the database grows too much, or if too many
+keys change meanwhile.
 """
 
 import errno

@@ -9,6 +9,10 @@
   next.
 * Before the first step, the member checks again that the snapshot goes beyond the log on disk. The process that wrote
   the marker may have acknowledged additional entries before it exited.
+
+A snapshot loses nothing. It has only committed entries, and goes beyond the member's log. So it contains each
+acknowledged entry that was committed. The log then ends at a higher index, so the member votes for no candidate that it
+would have rejected before. The record that restarts the journal preserves the term and the vote.
 """
 
 from pathlib import Path

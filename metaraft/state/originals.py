@@ -3,7 +3,10 @@
 Imports and replication make such writes.
 
 Rules:
-* If the key already has that version, the write changes nothing. So an import can repeat any write.
+* A new id makes a new current version, even while versioning is suspended. A bucket that never had versioning accepts
+  only the id `null`.
+* If the key already has that version, with the same date, size and ETag, the write changes nothing. So an import can
+  repeat any write.
 * The id of an existing version is never reassigned to another version. The exception is the id `null`, unless object
   lock protects the null version.
 * A replica is never refused because of its id, and replaces nothing while versioning is enabled. If its id is in use,

@@ -7,6 +7,8 @@
 * LMDB keeps the pages of the last two commits. So a start repeats these steps for the last commit, if a crash has kept
   it out of the file `data.sums` (`metaraft.storage.checksum_file`). It then also verifies that commit's rows.
 * A database without a matching file is verified completely before it is used (`metaraft.storage.page_check`).
+* If the drive has lost the newest header, the database opens at the commit before, and the member applies its log from
+  there.
 """
 
 from collections.abc import Callable

@@ -3,6 +3,9 @@
 A lookup in an uncached database needs a few scattered pages, and read-ahead multiplies the amount that it reads. A scan
 needs all pages, and is much slower without read-ahead. LMDB sets the advice only when it opens the database. Source:
 madvise(2).
+
+Read-ahead follows the order of the file and not that of the B-tree, so it does not help a scan of a database that is
+larger than memory. Such a scan prefetches its next leaf pages instead (`metaraft.storage.prefetch`).
 """
 
 import ctypes

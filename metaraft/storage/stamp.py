@@ -2,6 +2,10 @@
 
 The stamp records the database's inode, which a crash preserves and a copy does not. Losing the stamp loses no data. All
 functions block.
+
+`tar` and `rsync` read the pages of a running database at different times, which row checksums cannot detect. So a copy
+is rebuilt once from its mirror and its journal, whereas the start after a crash need not read a large database. The
+copied mirror lacks at most the last second, which the journal supplies (`metaraft.mirror.keeper`).
 """
 
 from contextlib import suppress

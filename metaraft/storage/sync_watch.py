@@ -3,6 +3,14 @@
 The watch has its own thread, because a disk that has been fast so far is synced on the event loop. The thread sleeps
 while no sync is running. It counts its own ticks instead of elapsed time, so that a paused process is not mistaken for
 a slow disk.
+
+A member takes no Raft step during a sync. So it sends `SlowSync` once per heartbeat interval, and its own timers pause.
+A follower that receives it from its leader restarts its election timer, as does any member during an election. A leader
+that receives it does not consider that follower lost. The message confirms no entry, vote or read, so safety does not
+depend on it.
+
+A leader stops sending it after ten seconds, and a follower with fast syncs ignores it after three, so a leader whose
+drive hangs is replaced. After 45 seconds a follower stops too, and a leader refuses commands with `DriveHangs`.
 """
 
 import threading

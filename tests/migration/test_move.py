@@ -1,4 +1,7 @@
-"""`TRILITH_TAKEOVER=move` on drives that a real MinIO has filled (docs/move/minio.md)."""
+"""`TRILITH_TAKEOVER=move` on drives that a real MinIO has filled (docs/move/minio.md).
+
+The move is killed at many points. At some of them, the file systems are also shut down without a flush.
+"""
 
 import os
 import shutil

@@ -12,6 +12,10 @@ caller may request a listing that would show that key (S3: 'GetObject', 'Permiss
 not need the permission to read the object.
 
 The name of a bucket may be a snapshot alias: see `api.core.access.aliases`.
+
+A write that was prepared under outdated rules, such
+as for another owner, gets 503. Once a read or a commit has confirmed its bucket, a request never continues in a newer
+bucket of the same name, except a PUT into an equal bucket of the same owner.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,9 +1,16 @@
-"""Compresses a chunk into frames, and reads ranges from the frames (docs/internals/formats.md).
+"""Compresses a chunk into frames, and reads ranges from the frames.
 
 * Each frame is compressed independently, so reading a range only costs the frames that it overlaps.
 * Block hashes cover the stored bytes, so they cannot detect a fault of the compressor. The writer therefore
   decompresses and compares each frame, and each compressed frame has zstd's checksum.
 * A reader never produces more bytes from a frame than the size recorded in the metadata.
+
+The content is split into frames of 256 KiB, and the stored chunk is their concatenation. Each is a zstd frame with its
+content size and a checksum. A frame that does not shrink is stored as it is, which a reader recognizes by its length.
+`metaraft.protocol.compression` has the index of the frames.
+
+Repair, erasure coding and backups copy the stored bytes. They never compress the content again, because another version
+of zstd may produce other bytes, and so another chunk id.
 """
 
 from collections import deque

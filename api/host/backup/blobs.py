@@ -4,6 +4,14 @@ Does no I/O, and is deterministic apart from the random salt. The authentication
 such as the name of its file, so that one blob cannot be substituted for another.
 
 Content in a writable buffer is encrypted and decrypted in place, so that a chunk of 8 MiB is in memory only once.
+
+    header = format number 1 u8 | is encrypted u8 | id of the cluster key (4) | random salt (16) | length u32
+           | CRC-32 of these fields
+    blob   = header | content | tag (16)
+
+An unencrypted blob has zeros for the key id and the salt, and its tag is the BLAKE3 hash of header, subject and
+content. An encrypted blob uses AES-256-GCM, with header and subject as associated data. Its key is the BLAKE3 hash of
+the cluster key and the salt, in key derivation mode with `_KEY_CONTEXT`.
 """
 
 import os

@@ -5,6 +5,10 @@
 * All entries of one pack are in the same index file.
 * The entries are sorted in temporary files (`cluster.sorted_records`), so that they need not fit into memory.
 * If several packs contain a chunk, the newest pack wins. So uploading a chunk again replaces a damaged copy.
+
+The id of a pack is a counter of 4 bytes and 8 random bytes, and its name is that id in hex. The newest pack has the
+highest id. An index entry is the pack's id, the offset of a blob (u32), the length of its content (u32) and the chunk
+id. A command compares the sorted entries with the metadata's list of chunks, reading both as streams.
 """
 
 import os

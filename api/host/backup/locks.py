@@ -1,14 +1,16 @@
 """Locks a backup destination, so that no command of any cluster uses it while backup runs are being removed.
 
 * A process writes its own lock file and then lists the other lock files. So at least one of two processes finds the
-  other's file.
+  other's file, provided that the store lists a file as soon as it has stored it. A removal backs off from any other
+  lock, and the other commands only from the lock of a removal.
 * A lock expires `EXPIRY_S` after its last file was written, by the store's clock. Its holder stops relying on it after
   half that time. A lock expires immediately if its process ran on the same machine and has exited.
 * No file is overwritten, because some stores forbid that. A renewal adds a file, and keeps the previous file for the
   sake of a listing in progress. If the store refuses to delete the files, an additional, empty file releases the lock.
 * Process ids are meaningless after a reboot, or in another container. So on a local drive, a process also holds
   flock(2) for as long as its lock file exists, and marks that in the file's name. If another process acquires a
-  conflicting flock, the holder must have exited.
+  conflicting flock, the holder must have exited. Other stores offer no such proof, because a cloned machine looks like
+  one that has rebooted.
 """
 
 import os

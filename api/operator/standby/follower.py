@@ -8,6 +8,10 @@
   the current one. A restart continues at the last saved page of chunks.
 * If the primary has gone back in its history, the standby keeps its newer state, and reports a problem.
 * While the drives sleep, routine entries wait in memory.
+
+The follower polls the primary's object port every second, or every two while it is idle. After each batch it compares
+its set hash with the leader's. Keys and settings are outside the log, so a poll returns them when they have changed,
+encrypted for the standby's X25519 key.
 """
 
 import math

@@ -5,6 +5,21 @@
 * A handover continues without the command that began it. It is given up after a failure or a restart, unless that stage
   was stored. Only then does the standby lift the fence. So the two sites never both serve, and one of them does as soon
   as they have contact.
+
+A planned promotion has four steps:
+
+1. The standby applies the changes that were made before the command, and commits `FenceCluster` at the primary. From
+   that entry on, the state machine refuses the commands of clients, and `api.operator.standby.gate` their reads.
+2. The standby applies the log up to the fence, stores the stage `promoting`, and restarts the server. If it gives up,
+   it commits `LiftFence` instead. The handover's number makes late messages harmless.
+3. The start writes the primary's keys and settings, and moves the replica into the member's place
+   (`metaraft.backup.promotion`). A start after a crash repeats this step.
+4. The new primary makes the fence final. Only then does the old one fail `/minio/health/cluster/read`, because a load
+   balancer would otherwise cut the standby's link. Below level 8, the first fence is already final.
+
+No step visits objects or chunks. Reads find the files on disks that the rows do not list, and the next replica scan
+corrects the rows. The new cluster has the standby's cluster id. It records the old one's id and last applied entry,
+from which the old primary lists its unreplicated changes.
 """
 
 import math

@@ -1,4 +1,8 @@
-"""Keeps the files of a standby equal to the rows of its replica: repairs damaged chunks, and audits all of them."""
+"""Keeps the files of a standby equal to the rows of its replica: repairs damaged chunks, and audits all of them.
+
+An **audit** compares all rows with the disks, and all files with the rows. It runs every `timings.chunk_scrub_s`, and
+after the loss of a disk.
+"""
 
 import math
 import time

@@ -24,6 +24,17 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
   under-replicated chunks also continues after the disks have changed, and is then repeated.
 * The last replicas of a new chunk arrive after its commit. Repair may copy some of these replicas as well, which is
   harmless.
+
+A check has up to five passes:
+
+1. a search for chunks whose rows list too few disks, after the loss of a disk or if a sample finds many;
+2. a search for chunks on draining disks;
+3. the replica scan, or **count**, which compares all rows with the files on the disks;
+4. the restoring of the under-replicated chunks that the scan has found;
+5. the moving of all misplaced chunks, if the scan has found work. Another scan follows.
+
+No index leads from disks to chunks, because it would add three random writes to every PUT. So the amount that a search
+will have to copy is an estimate from a sample (`api.core.data.chunk_sample`).
 """
 
 import math

@@ -17,6 +17,9 @@ Such a replica scan finds the under-replicated chunks that no daemon or writer h
 A replica scan reads all chunk rows, so one scan covers all events before it. The next scan waits for `SLEEP_PER_STEP`
 times the duration of the last, so that a flapping daemon does not keep the steward scanning.
 `api.runtime.workers.scan_period` decides when a scan runs without an event.
+
+Replicas that went to other disks while a daemon was down or slow move back after a later scan has found one of them
+misplaced.
 """
 
 import math

@@ -2,6 +2,9 @@
 (`api.core.data.late_acks.UnderReplicationReporter`).
 
 A daemon keeps a report until the steward has handled it, so a new steward finds the remaining reports.
+
+If a chunk cannot be restored, the steward records that in the metadata before the reports are discarded. The status is
+then degraded until a replica scan finds all replicas.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

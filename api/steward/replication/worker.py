@@ -3,6 +3,10 @@
 Each link has its own tasks, so a target that is down or slow does not delay other targets. Each steward sends the
 object keys in its slices (its assigned parts of all keys). It hands slices over to another steward only after the
 target has responded to all its requests, so that requests cannot arrive out of order.
+
+Two tasks of a link are not divided: the scan for existing versions, and the verification. They belong to one slice,
+which follows from the link's id. An error is stored with the affected slices, so the status can name the stewards that
+have it, and a requested check is complete only when all slices have answered.
 """
 
 from collections.abc import Collection

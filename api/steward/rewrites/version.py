@@ -6,6 +6,9 @@
   is complete, because one seal covers them all. An encrypted version keeps its object key.
 * A draft of an earlier attempt is continued after its last complete part, if its chunks are still on the disks. They
   may be missing after the metadata was restored from a backup.
+
+A change of the scheme keeps the chunk ids, so copies of an object still share their chunks. After an encryption or a
+change of the compression, each copy has its own.
 """
 
 import hashlib

@@ -1,4 +1,7 @@
-"""The chunks that simulated objects are made of, and their fragments. Disks store only the ids."""
+"""The chunks that simulated objects are made of, and their fragments. Disks store only the ids.
+
+All objects are built from one small pool. So chunks are often shared, lose their last reference, and are stored again.
+"""
 
 from functools import cache
 from random import Random

@@ -39,4 +39,21 @@ power, also during a promotion:
 
 During the recovery, a simulated operator does what a real operator would have to do. It restarts a server after a
 failed sync, moves the folder of a fork away, and replaces a host's member that is corrupt or comes from a fork.
+
+The simulation has these limits:
+
+* Computation takes no virtual time, and threads switch only where the code waits.
+* Reads never hang, and damaged metadata never crashes LMDB. Torn LMDB pages are tested by `trilith chaos inject
+  crash-states` instead.
+* Clients use plain HTTP. No seed includes an edge, a message broker, a second release, or a process that the supervisor
+  starts by forking itself.
+* Timings are shortened. Garbage collection waits 4 seconds (`horizon_s`), and a scrub takes 30 seconds. Most seeds with
+  three members use a heartbeat interval of 0.3 seconds.
+
+The additional clients use erasure coding, encryption or replication, follow a change feed, read inventories, make full
+backups, share content between keys, change a bucket's coding, or send large bodies. A fault that waits for an event
+which never occurs is left out of the report. The digest and the trace of a seed go to standard error.
+
+`--coverage` shows that the seeds execute most lines of the journal, the member, the data path, the chunk store and the
+steward, fewer of backup, recovery and automatic repair, and only a small part of S3.
 """

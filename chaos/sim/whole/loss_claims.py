@@ -1,7 +1,7 @@
 """Checks the statements of the status that a drive or a host may be lost, against the files on the drives.
 
 The check takes only the list of disks and voters from the status. It reads no metadata: a replica counts if its bytes
-have the right hash, and a fragment is recognized by its trailer (docs/internals/formats.md).
+have the right hash, and a fragment is recognized by its trailer (`api.core.data.coding.fragments`).
 
 | the status says | what must hold without any one drive, or host |
 |---|---|

@@ -29,6 +29,10 @@ Why a decision stays valid as long as none of its subjects has changed since tha
 In case of doubt, a decision is invalid: if it is older than the known changes, if it could not list its subjects, and
 after a change without a subject. Below level 3 no change has a subject. A hash collision between two subjects only
 invalidates more decisions.
+
+A commit carries the subjects of its decision. If one has changed, the state machine refuses it, and the request is
+authorized again. The response to a read lists the subjects that have changed since the process's previous read, which
+also invalidates its cached rules.
 """
 
 from collections.abc import Iterable

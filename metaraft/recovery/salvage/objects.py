@@ -2,6 +2,8 @@
 
 A version whose row may be outdated is moved to a bucket that only root can access, because it may have been deleted,
 replaced or restricted since.
+That bucket is `lost-found-BUCKET`. A multipart object with a doubtful part moves there too, because it may contain an
+earlier upload of that part. It is kept, because it is the only copy of the other parts.
 """
 
 from collections.abc import Iterator

@@ -1,5 +1,13 @@
 """Preserves the data that a change would destroy, if a snapshot or the history of the bucket still needs it. Does no
-I/O."""
+I/O.
+
+The tags, ACL and lock of a version change without a new version. The first such change after a snapshot, and each one
+within the history period, saves the old values in a `PREVIOUS` row, which has no chunk references.
+
+An ordinary overwrite or delete does not save a key's `HeadRevisions`, which are its current and its null version.
+`metaraft.state.versions` has the two cases that do. The first such row after a revision has the heads as of that
+revision. Without one they have not changed.
+"""
 
 from msgspec.structs import replace
 

@@ -12,6 +12,9 @@ a live version that is older than one of the key's overwritten or deleted versio
 
 `EraseKey` deletes the oldest rows first. So even during an erasure, no past state shows a version as current that was
 not current at that time.
+
+ENDED rows index the preserved rows by the revision that wrote them. So the cost of trimming depends on how much has
+changed, and not on the size of the bucket.
 """
 
 from bisect import bisect_left

@@ -1,9 +1,17 @@
 """The format of fragments: how a chunk is encoded as a stripe of k + m fragments. Does no I/O.
 
-A fragment is stored as an ordinary chunk with its own id, and consists of a payload followed by a trailer. The payloads
-of the data fragments are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of
-all stripes distinct, even fragments that contain only zeros. The trailer also contains the chunk's block hashes,
-against which decoded blocks are verified. `docs/internals/formats.md` specifies the bytes.
+A fragment is a payload followed by a trailer. It is stored as an ordinary chunk with its own id, so a chunk daemon
+knows nothing of stripes.
+
+Let the chunk have L bytes, and let S be L / k, rounded up to a multiple of the block size. The payload of data fragment
+j is the bytes from j * S to (j + 1) * S. Payloads are not padded, so the last ones may be shorter or empty. A parity
+payload is as long as that of fragment 0, and `api.core.data.coding.reed_solomon` defines its bytes.
+
+    trailer = the chunk's block hashes, 32 bytes each | the chunk's id | L, u64 little-endian
+            | k | m | the fragment's index | the format number 1, a byte each | "TRIFRAGM"
+
+The trailer makes the fragments of all stripes distinct, even those that contain only zeros. Decoded blocks are verified
+against its hashes, and it lets a reader rebuild the chunk from k files without the metadata.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Reads keys in MinIO's layouts `xl` and `xl-single`, in which the drives of an erasure set vote on each version.
 
 * A version is valid if at least as many drives agree on it as it has data shards. A delete marker needs half of the
-  set.
+  set. The vote includes the tags and the object lock.
 * MinIO acknowledges a write once more than half of a set has stored it. So a version on fewer drives is a leftover of
   an unacknowledged write if half of the set definitely lacks it. In every other case, and after a tie, the version is
   damaged.

@@ -5,14 +5,16 @@ A move that has passed its plan finishes, whatever is damaged in MinIO's files a
 rules ensure that:
 
 1. Nothing is removed before it is safe. The import copies a batch of keys that fits into the free space. A version's
-   files are removed only if the version is copied, read back, and unchanged on MinIO's drives.
+   files are removed only if the version is copied and listed, read back from each of its replicas or fragments, and
+   unchanged on MinIO's drives.
 2. Before the first removal, MinIO is locked out of the drives, and its data must be unchanged.
 3. What a move cannot free is found before MinIO is locked out: snapshots, reflinks, hard links, and files that cannot
    be deleted (`api.migration.minio.drives.kept_files`). The plan requires free space for a copy of those files. If a
    file system does not reveal its snapshots, the move tests that file system first.
 4. A failed or interrupted copy keeps no space. Its chunks and uploads are deleted at each start, after a batch with
    failures, and before a copy that would otherwise not fit (`api.migration.minio.takeover.failed_copies`). After a
-   restart, the originals of finished copies are removed before anything else is copied.
+   restart, the originals of finished copies are removed before anything else is copied, and an interrupted object is
+   copied from its beginning.
 5. Damage needs no space beyond the plan. If one version of a key cannot be copied, MinIO keeps that version and the
    key's metadata file, and the data folders of the copied versions are removed. Only the small versions that MinIO
    stores inside the metadata file remain in both stores. If the dry run lists a version, or a lock or a header cannot

@@ -1,5 +1,9 @@
 """The format of a batch: one request that contains the PUTs of many small objects in a bucket. Imports send batches.
-Does no I/O."""
+Does no I/O.
+
+A batch is a PutObject with the signed header `x-trilith-batch`, which stores nothing under its own key. Its signed body
+is a MessagePack list of `[KEY, HEADERS, CONTENT]`, and its response is a JSON list of `BatchedPutResult`.
+"""
 
 import re
 from typing import Annotated

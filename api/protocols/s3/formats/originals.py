@@ -1,5 +1,22 @@
 """The Trilith headers that let imports and replication preserve the original ids, dates and ETags of object versions.
-Does no I/O."""
+
+Does no I/O. Any client may send them, and `api.protocols.s3.permissions.originals` authorizes them:
+
+    PUT /photos/cat.jpg
+    x-trilith-original: id=0b1f7e5c-93f4-4a4e-8d57-1f0e2a6c9b11&date=1600000000123&etag=9e107d9d372bb6826bd81d3542a419d6
+    x-trilith-quiet: true
+
+* `ORIGINAL` works in PutObject, CompleteMultipartUpload, and a DeleteObject that adds a delete marker. Its date is in
+  Unix milliseconds. `metaraft.state.originals` decides what happens if the key already has that id.
+* The ETag is not verified, so a client should send `Content-MD5` too. Checksums are verified as usual.
+* Parts may be smaller than 5 MiB, and a retention date may be in the past. For such a date, CreateMultipartUpload needs
+  the header too.
+* Lifecycle rules count the version's age from the given date. An ordinary version that the write makes noncurrent
+  counts as such only from the time of the write.
+* `QUIET` works in a PUT, a completion, a delete, and a change of tags, ACL or object lock. The change still reaches the
+  change feed, the audit log and replication.
+* Other stores ignore the headers, so a client first sends a HeadBucket with `x-trilith-keeps-originals: ?`.
+"""
 
 import re
 from urllib.parse import quote, unquote_plus

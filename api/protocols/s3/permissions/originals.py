@@ -4,6 +4,8 @@ suppress notifications.
 A caller who sets ids and dates can forge a bucket's history, and a caller who suppresses notifications can hide a
 change. So both need a permission that `s3:*` does not grant, and a header signature, which the user of a presigned URL
 cannot create.
+The root key, the account that owns the bucket and an identity policy with the action `*` have that permission,
+`trilith:ImportVersions`. A bucket policy cannot grant it.
 """
 
 from dataclasses import dataclass

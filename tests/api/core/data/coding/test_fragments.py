@@ -39,7 +39,7 @@ def plain_parity(slices, m):
 
 
 def plain_fragments(k, m, chunk):
-    """The fragments as docs/internals/formats.md specifies them."""
+    """The fragments as the docstring of `fragments` specifies them."""
     step = -(-len(chunk) // (k * BLOCK_BYTES)) * BLOCK_BYTES
     slices = [chunk[j * step : (j + 1) * step] for j in range(k)]
     chunk_id, hashes = compute_id_and_hashes(chunk)
