@@ -64,7 +64,8 @@ def decrypt_target_destination(target: Target, sealer: Sealer) -> Destination:
         opened = sealer.unseal(target.sealed, _credentials_associated_data(target.name))
     except Corrupt:
         message = f"this host's cluster key does not decrypt the credentials of the target {target.name!r}"
-        raise Refused("NoClusterKey", message) from None
+        advice = "copy cluster.key from another host, or provide the target's secrets again with `trilith target set`"
+        raise Refused("NoClusterKey", f"{message}; {advice}") from None
     secret, *others = msgspec.json.decode(opened, type=list[str])
     return Destination(target.url, target.user, secret, target.ca, *others)
 

@@ -109,11 +109,9 @@ def _unseal_destination(target: Target, sealer: Sealer, *, is_replaced: bool) ->
     if target.sealed:
         try:
             return decrypt_target_destination(target, sealer)
-        except Refused as error:
+        except Refused:
             if not is_replaced:
-                raise Refused(
-                    error.code, f"{error.message}; provide the target's secrets again, or set an empty secret"
-                ) from None
+                raise
     return Destination(target.url, target.user, ca=target.ca)
 
 
