@@ -2,6 +2,8 @@
 environment.
 
 pytest imports this module in every run, so no part of Trilith is imported or started until a test needs a fixture.
+
+Each pytest process starts its own server, and so does each worker of pytest-xdist.
 """
 
 import subprocess

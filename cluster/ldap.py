@@ -12,7 +12,15 @@ _COMPARISON = r"\(([A-Za-z][\w-]*)=([^()*]*)%s([^()*]*)\)"
 
 
 class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An LDAP directory whose users may sign in."""
+    """An LDAP directory whose users may sign in.
+
+    Its users belong to the root key's account. Policies can use the condition keys `ldap:username`, `ldap:user` (the
+    DN) and `ldap:groups`. `aws:userid` is `ldap:NAME`, which also names the user in the logs. `aws:username` is not
+    set, so that no policy mistakes such a user for a Trilith user.
+
+    While no LDAP server responds, people who are signed in keep their groups. If the API process restarts meanwhile,
+    permanent keys and sessions older than 36 hours get 503.
+    """
 
     urls: tuple[str, ...] = ()
     """LDAP servers that all hold the same directory: `ldaps://HOST[:PORT]`, or `ldap://HOST[:PORT]` for StartTLS."""

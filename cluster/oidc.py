@@ -18,6 +18,9 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     Trilith fetches the issuer's public keys every hour, and at most once a minute if a token names an unknown key. A
     token can have up to 100,000 characters, and must be signed with RS256, PS256, ES256, or their 384-bit or 512-bit
     variants.
+
+    Trilith contacts the issuer only for sign-ins, so `trilith status` does not monitor it. The log event
+    `oidc_keys_unavailable` says why its keys could not be fetched.
     """
 
     issuer: str
@@ -33,11 +36,15 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     client_id: str = ""
     """The console's client id at the issuer, one of `audiences`. Sign-in to the console needs it."""
     client_secret_file: str = ""
-    """A file with the secret of a confidential client, which is read at each sign-in."""
+    """A file with the secret of a confidential client, which is read at each sign-in. Some issuers misread a
+    secret with `+`, `:` or `%`."""
     roles: tuple[str, ...] = ()
-    """Roles of root's account. A user who signs in to the console gets the first one that trusts that user."""
+    """Roles of root's account. A user who signs in to the console gets the first one that trusts that user.
+    The session and its links end with the role's maximum session duration: 12 hours for a role that the console
+    created, and by default one hour for one from `aws iam`."""
     scopes: tuple[str, ...] = ("email", "profile")
-    """The scopes to request at sign-in, in addition to `openid`."""
+    """The scopes to request at sign-in, in addition to `openid`. Some issuers send the claim `groups` only for an
+    additional scope."""
     label: str = ""
     """The issuer's name on the sign-in page; by default, its host name."""
     client_secret: str = ""

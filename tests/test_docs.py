@@ -82,6 +82,7 @@ def test_a_search_term_is_in_a_heading_of_the_page_that_answers_it(term: str) ->
 
 def test_pages_that_the_source_names_exist() -> None:
     files = [file for top in (*PRODUCT, "chaos", ".ci") for file in (ROOT / top).rglob("*") if file.suffix in SOURCE]
+    files += [file for file in (ROOT / "docs/examples").iterdir() if file.is_file()]
     named = {page for file in files for page in re.findall(r"docs/[\w/-]+\.md", file.read_text(encoding="utf-8"))}
     assert named
     assert [page for page in sorted(named) if not (ROOT / page).exists()] == []

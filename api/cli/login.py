@@ -58,6 +58,9 @@ def login(
 
     URL is the address of the S3 API or of the console. If you give several URLs, separated by commas, commands use any
     that works.
+
+    The profile has your secret key in plain text, in a file that only you can read. Log in again after you replace your
+    key or the CA. On macOS, pass --ca for a CA that is only in the keychain.
     """
     first, *others = require_endpoints(url)
     if pin is not None and (ca or not first.startswith("https:")):

@@ -27,6 +27,8 @@ def transact(file: BinaryIO, cluster: SelectedCluster, as_json: bool) -> None:
       {"op": "put", "bucket": "site", "key": "v2", "text": "Hi"},
       {"op": "delete", "bucket": "site", "key": "v1", "if_match": "*"}
     ]}
+
+    The objects that a transaction writes can have 10,000 parts or chunks of 8 MiB in total.
     """
     done = decode(cluster.client().send_json("POST", PATH, file.read()), TransactionDone)
     if as_json:

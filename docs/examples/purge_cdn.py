@@ -1,6 +1,13 @@
-"""A webhook that purges each changed object from a CDN. docs/website.md describes its setup.
+"""A webhook that purges each changed object from a CDN. To set it up on the host 10.0.0.9:
 
-`purge` calls the API of Cloudflare. Change that function for another CDN.
+    trilith target add cdn http://10.0.0.9:8080/    # prints the signing secret
+    export SIGNING_SECRET=whsec_... SITE_URL=https://cdn.example.com/photos PURGE_TOKEN=...
+    export PURGE_URL=https://api.cloudflare.com/client/v4/zones/ZONE/purge_cache
+    python3 purge_cdn.py 10.0.0.9 8080 &
+    trilith notification add photos cdn
+
+`purge` calls the API of Cloudflare, and is tested against a mock of it. Change that function for another CDN. If a
+purge fails, the webhook returns an error, and Trilith sends the event again.
 """
 
 import base64

@@ -8,6 +8,7 @@
   enabled. So only a write that specifies the version id `null` can replace one of its versions, and that write calls
   `check_lock_allows_removal` too.
 * A delete marker is never locked.
+* A refused delete has the code `ObjectLocked`, also in the metrics and the audit log.
 """
 
 from msgspec.structs import replace

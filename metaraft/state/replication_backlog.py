@@ -11,6 +11,9 @@ Rules:
 * A change of tags or lock is sent to each site that has the version, except the site that the change came from.
 * A delete marker that a lifecycle rule added never hides a replica that a target already has.
 * The counters of a link are exact.
+* A version that a client deletes permanently leaves the backlog, and is never sent.
+* If two sites write the same key before either has the other's version, the later write by their clocks becomes current
+  at both. The earlier version stays only at its own site, and has no replication status.
 """
 
 from itertools import islice

@@ -86,7 +86,7 @@ class Bucket:
         uploaded in parallel parts, and after an interruption the same call sends only the missing parts.
 
         `content_type` defaults to the type of the key's extension, or else of the `Path`'s. `headers` are other request
-        headers, such as `Cache-Control` or `x-amz-storage-class`.
+        headers, such as `Cache-Control` or `x-amz-storage-class`. A file that cannot be opened raises `OSError`.
         """
         target, pool = self._name(key), self._pool
         sent = uploads.object_headers(content_type or uploads.type_of_file(key, content, headers), metadata, headers)

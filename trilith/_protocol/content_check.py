@@ -1,6 +1,10 @@
 """Defines the headers with which a client can check, without a download, whether the cluster can read an object's data.
 
 Other object stores ignore the request header.
+
+With `trilith-check-content: true`, a listing or a `?metadata` request of the REST API marks each object whose chunks
+are missing or out of reach as `"unreadable": true`. In the S3 API, HeadObject returns the header `trilith-unreadable`,
+and ListObjectVersions the element `Unreadable`. The chunks are not read.
 """
 
 from collections.abc import Mapping

@@ -34,6 +34,9 @@ def snapshot(name: str, label: str, remove: bool, cluster: SelectedCluster, as_j
     trilith bucket snapshots photos                 list the snapshots
     trilith bucket restore photos --to monday       roll back to the snapshot
     trilith bucket snapshot photos monday --remove
+
+    LABEL has up to 63 letters, digits, dots, hyphens and underscores, and must not start with auto-. A bucket can have
+    1,000 snapshots, including those that its schedules may keep.
     """
     path = f"{bucket_path(name)}/snapshots"
     with cluster.client() as client:
@@ -65,6 +68,13 @@ def snapshots(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the snapshots of bucket NAME, oldest first, and show the bucket's snapshot schedules and history.
 
     The column "holds" shows the size of the replaced and deleted objects that only this snapshot preserves.
+
+    The column "size" is that of the whole bucket at the time, and "preserved by" covers all snapshots and the history.
+    All are sizes of objects, without replicas. Removing a snapshot frees less if the history or an identical object
+    still needs the data.
+
+    A bucket can have 8 schedules. Their intervals and the history can be from 1 second to 3,650 days. The options
+    --snapshot-every of `trilith bucket set` replace all schedules, and the snapshots of a removed schedule stay.
     """
     past = fetch_snapshots_and_history(cluster.client(), name)
     if as_json:
@@ -109,6 +119,9 @@ def erase(name: str, key: str, yes: bool, cluster: SelectedCluster, as_json: boo
     """Permanently erase KEY from all snapshots of bucket NAME and from the bucket's history.
 
     Delete the object and its versions first, with `trilith rm`.
+
+    The content leaves the disks like any deleted content. Erasing does not reach clones, copies, backups, other sites
+    or the change feed.
     """
     if not yes:
         print_message(

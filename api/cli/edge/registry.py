@@ -33,6 +33,9 @@ def add(name: str, origins: tuple[str, ...], cluster: SelectedCluster, as_json: 
 
     The token contains the addresses of the cluster, and is shown only once. Pass it to `trilith edge run` on the edge's
     host.
+
+    A running edge learns of new hosts, but a restarted edge knows only its token. So before you replace the last of
+    those hosts, remove the edge and add it again. Its cache stays valid.
     """
     added = decode(cluster.operator().send_json("POST", "/edges", NewEdge(name, origins)), EdgeAdded)
     if as_json:

@@ -96,6 +96,13 @@ def run(
 
     \b
     TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
+
+    The edge leaves 256 MiB of the drive free, and deletes its oldest chunks if you restart it with a smaller --size.
+    You can delete FOLDER/chunks at any time. Each GiB of cache needs 61 KiB of memory with large objects, and up to 7.3
+    MiB with small ones.
+
+    The edge has the default limits on connections and requests, and logs to standard error. It forwards the Host header
+    unchanged, so set the domains of buckets and websites at the origin.
     """
     require_linux()
     if size < _SIZE_BYTES_MIN:

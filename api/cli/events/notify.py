@@ -95,7 +95,10 @@ def add(
 @click.argument("rule_id", metavar="ID", type=TEXT)
 @uses_operator_port
 def remove(bucket: str, rule_id: str, cluster: SelectedCluster, as_json: bool) -> None:
-    """Remove the rule ID of BUCKET."""
+    """Remove the rule ID of BUCKET.
+
+    If that was the bucket's last rule for a target, the events that are queued for the target are dropped.
+    """
     response = cluster.operator().call("DELETE", _rules_path(bucket), query={"id": rule_id})
     _print_rules(bucket, decode(response, RuleList), as_json=as_json)
 

@@ -143,7 +143,11 @@ def _target_request_body(
 
 @click.group(cls=CommandGroup)
 def target() -> None:
-    """Manage the webhooks, brokers and S3 stores that receive notifications and replicated objects."""
+    """Manage the webhooks, brokers and S3 stores that receive notifications and replicated objects.
+
+    A cluster can have 100 targets, and every host must be able to reach them. An administrator can give any target to a
+    bucket, whose owner may then keep it and change the filters of its rules.
+    """
 
 
 @target.command()
@@ -170,6 +174,21 @@ def add(name: str, url: str, block_writes: bool, cluster: SelectedCluster, as_js
       redis://HOST?list=KEY
       amqp://HOST?queue=NAME
       s3+http://HOST/BUCKET  (another store, for `trilith replication add`)
+
+    A webhook gets the password as a Bearer token, or with --login as Basic authentication. The URL of Kafka, NATS or
+    AMQP may list several servers, separated by commas. An event's id is in the header `id`, or with AMQP in
+    `message_id`.
+
+    Kafka: the message key is BUCKET/KEY, so the events of one object share a partition. --login uses SASL PLAIN, unless
+    the URL has ?sasl=SCRAM-SHA-256 or SCRAM-SHA-512. The setting outbound.proxy does not apply.
+
+    NATS: a password file without --login holds a token or a .creds file. A stream drops a retried event within its
+    duplicate window.
+
+    AMQP: the virtual host is the URL's path, by default /. One full queue pauses the delivery to its whole exchange, so
+    give independent queues their own targets. A client certificate without --login uses the mechanism EXTERNAL.
+
+    Redis: a list gets every event. With ?hash=KEY, a hash has the latest event of each existing object.
     """
     body = _target_request_body(**options) | {"name": name, "url": url, "blocks": block_writes}
     with cluster.operator() as client:
@@ -310,7 +329,11 @@ def replay(name: str, since: str, bucket: str | None, cluster: SelectedCluster, 
 @click.option("--all", "everything", is_flag=True, help="Skip all undelivered events.")
 @uses_operator_port
 def skip(name: str, bucket: str | None, everything: bool, cluster: SelectedCluster, as_json: bool) -> None:
-    """In each bucket, skip the oldest event that the target keeps rejecting."""
+    """In each bucket, skip the oldest event that the target keeps rejecting.
+
+    A rejected event blocks the later events of its key. Once 10,000 events of a bucket wait behind rejected events, its
+    other keys wait too.
+    """
     with cluster.operator() as client:
         body = {"all": everything, "bucket": bucket or ""}
         moved = decode(client.send_json("POST", f"{target_api_path(name)}/skip", body, idempotent=False), MovedList)

@@ -82,14 +82,22 @@ def s3(
 ) -> None:
     """Copy BUCKETS (default: all) to the S3 store at URL, with all versions and settings.
 
-    Set TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY to the credentials for that store. If the target is MinIO and
-    you give no BUCKETS, the users, groups, policies and keys are copied too. To resume, run the same command again.
-    Objects that are already identical are skipped.
+    Set TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY to the credentials for that store, and if necessary
+    TARGET_SESSION_TOKEN, TARGET_REGION and TARGET_CA_BUNDLE. The key needs all permissions on the buckets. In Garage,
+    these are `key allow --create-bucket` and `bucket allow --read --write --owner`.
 
-    The target keeps whatever this cluster never had, and all its protections, unless an option says otherwise.
+    To resume, run the same command again. Objects that are already identical are skipped. Notification rules need their
+    targets in the other store.
 
-    The key needs all permissions on the buckets. In Garage, these are `key allow --create-bucket` and `bucket allow
-    --read --write --owner`.
+    The target keeps whatever this cluster never had, and all its protections, unless an option says otherwise. These
+    are a bucket's versioning, default retention, default encryption, public access block, object ownership, Requester
+    Pays, and the Deny statements of its policy. A version under a compliance retention always stays, and so does a
+    bucket that this cluster uses for backups or replication.
+
+    If the target is MinIO and you give no BUCKETS, the users, groups, policies and keys are copied too. Roles and the
+    users of LDAP and OpenID Connect are left out. MinIO keeps the policies and keys that it already has for such users,
+    so review them. A public bucket with versioning loses anonymous listing, because MinIO would also list its old
+    versions. If you accept that, run `mc anonymous set download` there after the last export.
 
     Exit codes: 0 the target has everything that this cluster has, and nothing else; 5 a store is unreachable; 8 the
     stores differ. With --plan, 8 means that something would be left out or kept. A plan writes nothing, so it cannot

@@ -83,10 +83,23 @@ def s3(
 ) -> None:
     """Copy BUCKETS (default: all) from the S3 store at URL into this cluster, with all versions.
 
-    To resume, run the same command again. Objects that are already identical are skipped.
+    To resume, run the same command again. Objects that are already identical are skipped. The import records its copies
+    in ~/.local/state/trilith/imports. In a container with a read-only home, set XDG_STATE_HOME.
 
     The listing of one bucket at a time is kept in TMPDIR, and takes about 200 bytes per object, plus twice the length
     of its key. If temporary credentials expire, the import stops; run it again with new ones.
+
+    To copy the current objects of named BUCKETS, a key that may list and read is enough. --follow reads MinIO's events
+    if the key is its root key, or has s3:ListenNotification, admin:ServerTrace, admin:ServerInfo and admin:InspectData.
+    Otherwise each pass lists both stores. SOURCE_REGION (default us-east-1), SOURCE_CA_BUNDLE and the usual proxy
+    variables configure the connection to the source. The import connects to this cluster directly.
+
+    Versions keep their ids and dates, and cause no events, if your key here is the root key or has
+    trilith:ImportVersions. Each copy is verified against its ETag. If that is impossible, as with SSE-KMS, the object
+    is read twice, which detects only corruption in transit.
+
+    Exit code 8: an object, a setting, a lock, an ACL or an encryption was not copied, or the source's listing may be
+    incomplete. Settings that the key may not read are only listed. With --plan, 8 means that the data does not fit.
     """
     origin = other_store_connection_settings(url, keys_file)
     access = find_connection_settings(directory, endpoint)

@@ -73,6 +73,10 @@ def restore(
 
     Keys that were created later are deleted, unless you give --keep-new. The command first takes a snapshot, and prints
     how to undo the restore. No object data is copied.
+
+    A restored object is a new version, which gets the bucket's default retention. It has the encryption that it had
+    then, and the plan warns if that is weaker than today's. An object that has not changed keeps its date and its
+    version id. You need the permissions past and snapshot, in addition to read, write, delete and list.
     """
     with cluster.client() as client:
         typed = RestoreOrder(resolve_snapshot_or_time(client, name, point), prefix, keep_new)

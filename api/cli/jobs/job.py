@@ -25,6 +25,10 @@ def job() -> None:
     """Monitor and cancel restores, clones and large renames.
 
     These jobs run in the cluster, so they continue after the command that started them has exited.
+
+    At most 8 jobs run in a bucket and 64 in a cluster, and never two on the same objects. If a job cannot change an
+    object, it skips the object, and `trilith job show` has the reason. Fix the cause and run the command again, which
+    processes only the remaining objects.
     """
 
 

@@ -52,6 +52,9 @@ def mv(
     writes to both folders are refused until the job finishes.
 
     Links to the old name end, and so does its public access. Permissions on a folder move with it, or else end.
+
+    A smaller folder needs a job too if it has over 80 GiB, over 256 KiB of keys and tags, or over 1,000 keys including
+    deleted ones.
     """
     old, new = names.parse_name(source), names.parse_name(target)
     warn(leading_slash_warning(new.key))

@@ -18,7 +18,9 @@ def encryption_options(*, writes: bool = False, copies: bool = False) -> Callabl
     headers as its `encryption` parameter."""
     options = [
         click.option(
-            "--customer-key", type=_EXISTING_FILE, help="File with your own encryption key for the object (SSE-C)."
+            "--customer-key",
+            type=_EXISTING_FILE,
+            help="File with your own key for the object (SSE-C): 32 random bytes, raw, in hex or in base64.",
         )
     ]
     if writes:

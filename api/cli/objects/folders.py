@@ -1,6 +1,9 @@
 """Maps the files of a folder to objects, and objects to files, for the commands that transfer entire folders.
 
 These commands need all names before the first transfer, so each name is kept in a compact form.
+
+An upload fails before it changes anything if a folder cannot be read. A download follows the symbolic links in its
+target, and deletes nothing in a folder that it cannot read.
 """
 
 import contextlib

@@ -88,6 +88,13 @@ def add(
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
 
     With a schedule, the first report starts immediately. Reports are made with your permissions.
+
+    Scheduled reports start at midnight UTC, and weekly ones on Sunday. Their files are under
+    DESTINATION/PREFIX/BUCKET/ID/, where all reports share the folder `data`.
+
+    You need s3:PutInventoryConfiguration, and the permissions to list the objects, to read the fields, and to write to
+    DESTINATION. They are checked again for each file, so the destination needs no policy. A bucket can have 100
+    inventories. ORC, Parquet and the field LifecycleExpirationDate are not supported.
     """
     listed, target = names.parse_name(source, is_partial=is_partial), names.parse_name(destination)
     given = InventoryConfiguration(

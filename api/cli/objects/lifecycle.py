@@ -149,6 +149,16 @@ def set_rules(bucket: str, yes: bool, cluster: SelectedCluster, as_json: bool, *
     A new rule replaces an existing rule with the same name. With default names, that is the rule for the same objects.
     FILE (or - for standard input) contains XML, or JSON in the format of the AWS CLI or of `mc ilm export`. The rules
     take effect within a minute, so try them with `trilith lifecycle plan` first.
+
+    A bucket can have 1,000 rules, and a rule without a filter applies to all objects. If several rules apply, the
+    earliest wins. An imported or replicated version has the age of its original. A delete marker that is not current
+    counts as an old version, and --expire-days also removes a marker that is the only version of its key.
+
+    A version moves only to a colder class. From warm to cold, the classes are STANDARD_IA, INTELLIGENT_TIERING,
+    ONEZONE_IA, GLACIER_IR, GLACIER and DEEP_ARCHIVE. Unlike in S3, no class requires a minimum age. In FILE, one rule
+    may have several transitions, and a transition may use a Date or NewerNoncurrentVersions.
+
+    Setting the rules again starts a scan at once, and replaces rules that are unreadable.
     """
     new = _rules_from_arguments(**given)
     if new is None:

@@ -146,7 +146,11 @@ def set_retention(
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
-    """Set or extend the retention of an object. --days and --years count from now."""
+    """Set or extend the retention of an object. --days and --years count from now.
+
+    To extend a retention in compliance mode, give --compliance again. To shorten a retention in governance mode, or to
+    change its mode, give --bypass.
+    """
     if sum(given is not None for given in (days, years, until)) != 1:
         raise click.UsageError("give one of --days, --years and --until")
     where, mode = (

@@ -79,6 +79,8 @@ def show(bucket: str, wait: bool, cluster: SelectedCluster, as_json: bool) -> No
     With --wait, the command first retries the failed versions, if you may set the rules. It exits with 1 if a version
     fails again or is excluded, if a verification has found differences, if no rule is enabled, or if the target is down
     and nothing is pending.
+
+    `trilith stat` and the header x-amz-replication-status show the state of one version.
     """
     _report_replication(cluster.client(), bucket, wait=wait, as_json=as_json)
 
@@ -111,6 +113,10 @@ def add(
 
     TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so the command
     enables it. If the rule already exists, versions that are missing at TARGET are sent again.
+
+    The rule is refused if the bucket has default encryption or object lock, and TARGET lacks that feature. SSE-KMS
+    objects are sent only if you are an administrator, and the key for TARGET must be allowed to use its encryption key.
+    Versioning cannot be suspended while the bucket has rules.
     """
     prefix = KeySelection(prefix or "", is_partial).rule_prefix()
     client, name = cluster.client(), target.removeprefix(ARN_PREFIX)

@@ -51,9 +51,11 @@ from trilith._protocol.schema import ObjectEntry
 def find(where: str, is_partial: bool, cluster: SelectedCluster, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size, age, tags, metadata and type.
 
-    Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY per line. In --tag and --meta, a
-    KEY without a value matches every value. The command fails at the end if you may not read the tags or metadata of
-    some objects.
+    Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY per line. If you may not read
+    the tags or metadata of some objects, the command skips them, and exits with code 8.
+
+    In --tag and --meta, a value must match exactly, including its case, and a KEY without a value matches every value.
+    You can give these two options up to 32 times in total.
     """
     name, wanted, denied = names.parse_name(where, is_partial=is_partial), _build_search_filter(**conditions), 0
     found: list[ObjectEntry] = []

@@ -151,7 +151,16 @@ def sync(
     ./FOLDER.
 
     A pattern of --exclude matches a name or a path at any depth. With a leading slash, it matches only directly in
-    FOLDER or PREFIX.
+    FOLDER or PREFIX. Patterns are case-sensitive, and have the wildcards *, ? and [abc].
+
+    What differs in TARGET is replaced, even if it is newer. An object whose content the cluster has lost is uploaded
+    again. Links to folders, devices, and keys such as a//b or ../a are skipped; fetch such an object with
+    `trilith get BUCKET/KEY FILE`.
+
+    --delete refuses an empty source. Unless you add --force, it also keeps the objects of a drive that seems to be
+    unmounted, a full backup and the files of a cluster.
+
+    Exit code 8: some files have failed. The command lists them, and deletes nothing.
     """
     options = SyncOptions(checksum, delete, plan, force, Exclusions(patterns), jobs)
     kinds = _classify_arguments(source, target)

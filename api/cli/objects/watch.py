@@ -43,6 +43,9 @@ def watch(
 
     The command turns on the bucket's change feed if necessary. No change is missed while the cluster is unreachable.
     With --json, each change is one line, which includes the cursor for --since.
+
+    Turning the feed on needs s3:PutBucketNotification. It stays on until `trilith bucket set BUCKET --no-feed`, which
+    deletes the recorded changes. Reads are not recorded, and neither is a delete that finds nothing.
     """
     where = names.parse_name(name, is_partial=is_partial)
     with cluster.client() as client:

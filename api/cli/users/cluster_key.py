@@ -104,7 +104,11 @@ def add(directory: str | None) -> None:
 @cluster_key.command()
 @dir_option("the cluster")
 def rotate(directory: str | None) -> None:
-    """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one."""
+    """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one.
+
+    Backups need no step. They hold the root key and the TLS certificate under the cluster key, so if that key has
+    leaked, replace those two after the rotation.
+    """
     config = _load_config_of_primary(directory)
     file = _cluster_key_path(config)
     with lock_file_for_change(file.with_name(f"{file.name}.lock")):

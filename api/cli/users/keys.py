@@ -228,6 +228,8 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     """Replace root's secret key on all hosts, while the cluster runs.
 
     The old secret key keeps working for two hours.
+
+    The access key stays the same, because it identifies the account.
     """
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
     config = load_cluster_config(directory)  # drops root privileges, so it comes after reading the secret file

@@ -37,7 +37,16 @@ _NOBODY = "none"
 
 @click.group(cls=CommandGroup)
 def kms() -> None:
-    """Add, rotate and remove the keys that encrypt objects."""
+    """Add, rotate and remove the keys that encrypt objects.
+
+    Clients name a key as NAME, as alias/NAME or by its ARN, whose region and account are ignored. An SSE-KMS request
+    that names no key, or alias/aws/s3, uses the key `default`. A cluster can have 10,000 keys, each with up to 100
+    listed users. Trilith does not serve the AWS KMS API.
+
+    If cluster.key is lost for good, and the cluster has a new one, run `trilith kms rotate NAME` for each key in the
+    cluster, so that new objects can be written. Run `trilith kms set NAME --vault URL --vault-token-file FILE` for each
+    key in Vault. Then delete the unreadable objects. The status is degraded until you do.
+    """
 
 
 def _kms_key_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -91,6 +100,10 @@ def add(name: str, cluster: SelectedCluster, as_json: bool, **options: Any) -> N
 
     Root may use the key, and so may the users of root's account whose policies allow kms:GenerateDataKey and
     kms:Decrypt on it. Use --for to allow additional users.
+
+    With an AppRole, allow `update` on auth/approle/role/ROLE/secret-id/lookup, so that the status can warn before the
+    secret id expires. With --vault-kubernetes-role, the token comes from the file TRILITH_VAULT_JWT_FILE, or else from
+    the pod's service account.
     """
     body = {"name": name, **_kms_request_body(**options)}
     _print_key(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
@@ -135,6 +148,8 @@ def rotate(name: str, no_wait: bool, cluster: SelectedCluster, as_json: bool) ->
     The steward does the work, and continues if this command is interrupted.
 
     A key in Vault is rotated there too. If the Vault credentials may not do that, first rotate it in Vault yourself.
+    Raise Vault's min_decryption_version only after the command has printed `done`. Older backups need the older
+    versions.
     """
     with cluster.operator() as client:
         entry = decode(client.send_json("POST", f"{_kms_key_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
@@ -151,7 +166,10 @@ def rotate(name: str, no_wait: bool, cluster: SelectedCluster, as_json: bool) ->
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def disable(name: str, cluster: SelectedCluster, as_json: bool) -> None:
-    """Disable the key NAME. Reads and writes of the objects that it encrypts are refused until it is enabled again."""
+    """Disable the key NAME. Reads and writes of the objects that it encrypts are refused until it is enabled again.
+
+    Clients can still list and delete those objects.
+    """
     _update_key(name, {"enabled": False}, cluster, as_json=as_json)
 
 
@@ -171,9 +189,11 @@ def enable(name: str, cluster: SelectedCluster, as_json: bool) -> None:
 @yes_option
 @uses_operator_port
 def rm(name: str, in_use: bool, yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
-    """Remove the key NAME. A key that locked versions use is never removed.
+    """Remove the key NAME. A key that locked versions use, or that is a default, is never removed.
 
-    A key in Vault is not deleted there.
+    A key in Vault is not deleted there. A new key with the same name does not make the objects readable again, and
+    `trilith check` reports them until you delete them. To destroy a key completely, also delete the earlier backups and
+    rotate the cluster key.
     """
     try:
         _delete_key(name, cluster, in_use=False)

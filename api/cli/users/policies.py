@@ -106,7 +106,13 @@ def rm(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: 
 @uses_operator_port
 def check(file: str, bucket: str | None, trust: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Validate the policy in FILE (or standard input, -), and report errors and parts that have no effect. Changes
-    nothing."""
+    nothing.
+
+    A warning, such as for a condition key that never has a value in Trilith, does not change the exit code.
+
+    Conditions can always test bucket tags, without enabling ABAC. If your policies do, restrict s3:PutBucketTagging,
+    s3:TagResource and s3:UntagResource.
+    """
     if trust and bucket is not None:
         raise click.UsageError("--bucket and --trust select different kinds of policy; give only one of them")
     document = read_json_or_xml_file(file, "policy")
@@ -142,7 +148,11 @@ def explain(
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
-    """Show whether a request would be allowed, and which statement, grant or rule decides that. Changes nothing."""
+    """Show whether a request would be allowed, and which statement, grant or rule decides that. Changes nothing.
+
+    Conditions are evaluated as if the request came from this machine, unless you give --context. For the listing of a
+    folder, add --context s3:prefix=FOLDER/.
+    """
     named = {"action": action, "resource": resource, "user": user, "access_key": access_key}
     query = {name: value for name, value in named.items() if value is not None}
     for each in context:

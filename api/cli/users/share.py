@@ -85,6 +85,9 @@ def share(
     trilith share photos --list                your links, with their ids
     trilith share photos --revoke ID           revoke one link
     trilith share photos/logos/ --public       readable without a link
+
+    A user can have 1,000 stored links in a bucket, and a bucket about 6,000. You can revoke your own links, and a user
+    who may change the bucket policy can revoke all of them.
     """
     is_link = expires is not None or revocable or put or version is not None
     if sum((is_link, lists, revoke_id is not None, public, private)) > 1 or (with_listing and not public):

@@ -111,6 +111,10 @@ def change(
     --bucket and --permissions replace the user's permissions. The user's policies and groups stay in force, and a
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
     of the user.
+
+    A user with a separate account who gets permissions moves into the account that owns the bucket. The user keeps the
+    name and the keys, but gets a new ARN, so policies and ACLs that name the old account stop applying. The move is
+    refused while the user owns a bucket, or while a Deny names that account.
     """
     body = permission_request_fields(buckets, permissions, is_partial=is_partial)
     limits = quota_request_fields(quota, quota_objects)

@@ -4,6 +4,9 @@ Only users and roles of the root key's account qualify, because every other acco
 such as `aws:SourceIp` work as in any other policy. The policies are read again for each request, and the request's
 metadata reads and commits confirm that the decision is still valid (`api.core.access.authorization_state`). The root
 key needs no query, so it works without a quorum.
+
+An Allow grants these actions only with the prefix `trilith:`, and never through `*` or `NotAction`. A Deny of `*` does
+deny them. They give no access to buckets.
 """
 
 from api.core.access.call import Call

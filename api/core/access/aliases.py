@@ -3,6 +3,9 @@
 A request to an alias is authorized like the same request to its bucket, by the current rules. It additionally needs
 `READ_SNAPSHOTS`. An alias shows the objects of its snapshot, but the bucket's current settings, and no
 multipart uploads.
+
+An alias is not in the list of buckets. Once its snapshot is removed or its time has left the history, requests get
+NoSuchBucket, and a running download either completes with the right bytes or fails.
 """
 
 from api.core.access.call import Call

@@ -8,6 +8,8 @@ the time. Only then does every client get the same response. Sources: RFC 9111; 
   With one, it keeps the object's value, and varies by that header if the object has a lifetime.
 * Every S3 read without an Authorization header varies by `Origin`, even if the request had none.
 * A 304 or a 206 has the same validators and lifetime as the whole object, so a cache never combines two versions.
+* To let a CDN store the response to a presigned URL, its signer adds `response-cache-control`. The CDN may then serve
+  the response until that lifetime is over, even after the URL has expired.
 """
 
 from collections.abc import Mapping

@@ -2,6 +2,8 @@
 
 The error messages match Amazon S3. An error never contains a client's key or its MD5. Source: S3 User Guide,
 'Protecting data with server-side encryption'.
+
+An SSE-C key must be random, because whoever has the metadata can test guesses of it.
 """
 
 import base64

@@ -2,6 +2,10 @@
 
 Versions that snapshots or the history preserve are stored in the same way as current versions. So while a bucket has a
 snapshot or a history, changing how its existing objects are stored also needs the permission to remove snapshots.
+
+Encrypting existing objects leaves the encrypted versions under their keys. It includes an upload that began
+unencrypted, once that is complete. The MD5 and the checksums of a version that was uploaded in plain stay readable even
+under a KMS key, as they do after UpdateObjectEncryption.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,9 @@
 
 `Cache-Status` follows RFC 9211, in which `hit` means that the origin was not contacted. So if the data was cached but
 the origin authorized the request, the status is `fwd=stale; detail=hit`.
+
+A forwarded response has the `X-Request-Id` of the request in the origin's log. The edge adds its name to `Via` in both
+directions.
 """
 
 import json

@@ -6,6 +6,13 @@ an error.
 
 The `EvictionPoller` receives the origin's evictions through a long poll, and tracks whether the cached responses are
 current.
+
+A response is fresh for its `s-maxage`, or else its `max-age`, or else until `Expires`. Responses with `private`,
+`no-cache`, `no-store` or no lifetime are not cached, and neither are errors and redirects. `must-revalidate` and
+`proxy-revalidate` turn stale-if-error off. Cached responses are only in memory, so a restart loses them.
+
+Signed requests always go to the origin, and so does a request with `Cache-Control: no-cache`, which a browser sends on
+a forced reload.
 """
 
 import math

@@ -2,6 +2,9 @@
 
 In MinIO and Trilith, a copy has the id and the date of its original. In any other store, copies are identified as in an
 import: by the record of earlier runs, or else by their content and position.
+
+MinIO accepts only UUIDs as ids, so it shows one of Trilith's ids with dashes, and an id in any other format gets a new
+UUID. MinIO also sorts versions by date, so a version that is dated before its predecessor gets a later date.
 """
 
 import hashlib

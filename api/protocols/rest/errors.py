@@ -1,4 +1,7 @@
-"""Error responses of the REST API: the HTTP status for each error code, and the JSON body."""
+"""Error responses of the REST API: the HTTP status for each error code, and the JSON body.
+
+The header `X-Error-Code` repeats the code. If the request has exceeded a limit, the field `limit` names it.
+"""
 
 from collections.abc import Iterable
 

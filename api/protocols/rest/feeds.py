@@ -7,6 +7,9 @@ cursor.
 Anybody may list a public bucket, but must not find out what it contained while it was private. So a guest (a reader of
 such a bucket who lacks `_PAST_ACTIONS`) gets only the changes from now on. A guest's cursors have a signed suffix with
 the revision of the access rules, and expire when the bucket's rules change.
+
+The changes of a transaction are consecutive, and share the field `transaction`. All but its last change in the bucket
+have `continues`, even if `prefix` or `limit` leaves the following ones out.
 """
 
 import re

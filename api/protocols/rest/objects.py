@@ -1,4 +1,7 @@
-"""REST routes for requests on objects: PUT (also copies), GET, HEAD, DELETE."""
+"""REST routes for requests on objects: PUT (also copies), GET, HEAD, DELETE.
+
+The checksums of an object under SSE-KMS or SSE-C are encrypted, so listings omit them.
+"""
 
 from functools import partial
 

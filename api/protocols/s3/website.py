@@ -7,6 +7,9 @@ permission to list the bucket. Source: S3, 'Website endpoints'.
 Routing rules without `HttpErrorCodeReturnedEquals` are evaluated before the page is read, and the others after the read
 has failed. The first matching rule applies. A redirect's target is only a path unless the rule or the object names a
 host or a protocol, so a visitor stays on the host name of a CDN.
+
+The website is selected by the Host header, so a proxy, a CDN or an edge must pass that header on unchanged. The scripts
+of a website run on its own origin, never on that of the console.
 """
 
 from copy import replace

@@ -5,6 +5,7 @@ wait, and no version counts as failed. Otherwise only the affected key is held b
 
 While existing versions are being copied, the keys that clients change have priority: a second loop over the backlog
 (`express`) sends them over separate connections.
+Such a key takes its older versions along, unless it has more than 32. All other keys are sent in order.
 
 A version is always sent with rules and target settings that were read after the version entered the backlog.
 """

@@ -11,6 +11,10 @@ and may arrive twice after a lost response.
 Replication never deletes a version at the target. A version that becomes current again, or whose replica is wrong, is
 sent as a new version, and the earlier replica stays. An upload that was interrupted stays too if its version is
 deleted, until a lifecycle rule of the target aborts it.
+
+A store other than Trilith gets a delete marker only if the key has a current object there. The retention of a replica
+is never shortened. `tests/api/steward/replication/test_stores.py` shows how each kind of change reaches each kind of
+store.
 """
 
 from collections.abc import Awaitable, Callable

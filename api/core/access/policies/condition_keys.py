@@ -5,6 +5,13 @@ A bucket policy may use a key that no request here has (`aws:SourceVpc`), becaus
 such keys. The key then counts as missing, as it does in S3 for requests from outside a VPC. Other policies may use any
 key.
 
+Trilith gives some keys these values:
+
+* `aws:RequestedRegion` is the region of the bucket, or else of the cluster.
+* `aws:PrincipalAccount` and `aws:userid` are `anonymous` for a request without credentials.
+* `aws:ViaAWSService` and `aws:PrincipalIsAWSService` are false, and so is `aws:MultiFactorAuthPresent`, which only
+  temporary credentials have.
+
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3', '... IAM', '... STS'; IAM User Guide, 'AWS
 global condition context keys'.
 """

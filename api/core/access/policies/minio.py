@@ -10,6 +10,8 @@ policy would allow too much. An Allow with NotAction does not allow administrati
 administrator by omission. An `admin:` action grants only permissions that its caller has, because the caller would
 otherwise be root in effect. `${ldap:username}` has the directory's spelling, so that another spelling cannot evade a
 Deny.
+
+`admin:*` together with `s3:*` makes a user an administrator.
 """
 
 import json

@@ -11,6 +11,9 @@ condition on `aws:PrincipalArn` compares only names, so it also matches a new us
 Unlike in AWS, a policy keeps showing the old ARN of a deleted or renamed user, so that ARN must be corrected before the
 policy is set again. A change of the bucket's access mode or public folders does not bind the policy again.
 
+If another user later gets a name that a policy lists, the policy's restrictions apply to that user at once, but its
+grants apply only after the policy is set again. A renamed user keeps the restrictions and loses the grants.
+
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
 

@@ -3,6 +3,9 @@
 The structs have the shape and the names of S3's API. They preserve the form in which a rule was written, because tools
 such as Terraform compare what they read with what they set. The structs are stored unchanged, and are also the JSON of
 the REST API. Source: S3, 'Replication configuration file elements', and the API reference of PutBucketReplication.
+
+If several rules for one target match a version, the rule with the highest priority applies. The SSE-KMS objects that a
+rule excludes with `SseKmsEncryptedObjects` do not count as failed.
 """
 
 from collections import Counter

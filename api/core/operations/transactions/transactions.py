@@ -2,6 +2,9 @@
 
 Only the commit decides conditions. If a source, an upload or a bucket's encryption has changed by then, the steps are
 planned again.
+
+A copy may read a snapshot, but not an object under SSE-C. A rename needs neither the restore of an archived object nor
+the key of an SSE-C object. The uploads of a refused transaction still exist.
 """
 
 from collections.abc import Iterator, Sequence

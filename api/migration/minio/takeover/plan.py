@@ -3,6 +3,7 @@
 A copy needs enough free space for all data in addition to MinIO's files. A move needs space for the amount by which the
 data grows, for the files whose removal frees nothing, and for a second copy of the largest key. Data that shrinks does
 not offset data that grows, because the shrinking data may be moved last, or may turn out to be damaged.
+Objects under 1 MiB grow on several drives, because they get full replicas instead of MinIO's erasure coding.
 
 The plan also lists what a takeover cannot import. The user accepts these losses by setting an environment variable to
 their number. So a variable that is left in a compose file never accepts a larger loss later.

@@ -6,6 +6,8 @@ region, which no S3 client sends. With `s3.like_minio`, the path alone identifie
 such bucket.
 
 The body is read and decrypted only after the signature has been verified.
+
+`mc` shows no error text for `admin cluster bucket export`, which gets 501 like every unsupported call.
 """
 
 import re

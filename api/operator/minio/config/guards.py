@@ -2,6 +2,10 @@
 
 No server starts without a requested protection. A missing feature prevents only the creation of an empty server, so
 that existing data stays accessible.
+
+Variables that only tune MinIO are accepted without validation, so that an init job does not fail on them. Trilith paces
+its own background work, commits each event with its change, publishes only to an AMQP exchange that exists, compresses
+whatever becomes smaller, and stores every object with its bucket's redundancy.
 """
 
 import re

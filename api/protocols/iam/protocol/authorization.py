@@ -4,6 +4,10 @@ Each action is evaluated against the current policies, for the ARN of the entity
 caller's own account. An action that grants permissions is refused if the caller does not have those permissions (see
 the module `permissions`), unless granting them was delegated within a permissions boundary. The call's later reads and
 commits confirm that the decision is still valid, as they do for buckets (`api.core.access.authorization_state`).
+
+The indirect grants count too: creating a key for another user, changing a trust policy, adding a user to a group, and
+removing a Deny. A caller whose key expires cannot create or activate a key that lasts longer. Permissions that the
+caller has granted to others remain after that expiry.
 """
 
 from collections.abc import Awaitable, Callable, Iterable

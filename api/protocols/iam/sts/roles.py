@@ -1,4 +1,8 @@
-"""Assuming roles (STS: AssumeRole, AssumeRoleWithWebIdentity). The role's trust policy must allow the caller."""
+"""Assuming roles (STS: AssumeRole, AssumeRoleWithWebIdentity). The role's trust policy must allow the caller.
+
+If a caller uses one role to assume a second (role chaining), the new credentials last at most an hour. They end with
+the caller's access key and with the second role, but not with the first role.
+"""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -1,6 +1,9 @@
 """MinIO's variant of AssumeRole: temporary credentials with the caller's own permissions, limited by session policies.
 
 MinIO's SDKs send no role. AWS's SDKs require a role ARN, so their users send a dummy value.
+
+The credentials last an hour by default, and can call neither IAM nor STS. The call needs no permission, but a Deny of
+`sts:AssumeRole` or `sts:GetSessionToken` on `*` forbids it.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Handlers and XML format for GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
+"""Handlers and XML format for GetBucketNotificationConfiguration and PutBucketNotificationConfiguration.
+
+A queue, a topic and a Lambda configuration each name a target, and all three deliver the same message.
+"""
 
 import uuid
 from base64 import b64encode

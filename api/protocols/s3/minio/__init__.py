@@ -44,4 +44,12 @@ docs/reference/minio.md lists what differs from MinIO even in this mode. These a
 * An anonymous DeleteObjects without permissions gets 403, because a script could mistake 200 for success.
 * Cookies are allowed only from origins that are listed exactly, so that other sites cannot use a proxy's login session.
 * A secret key has no leading or trailing space, because files and forms would drop it.
+* Aborting a missing upload is 404, because the upload may have been completed.
+* An unknown XML element is refused, because it may be a mistyped condition. A DOCTYPE is refused, because entities can
+  exhaust memory.
+* A body without `x-amz-content-sha256` is refused, because the signature then covers an empty body.
+* A header in Latin-1 is converted or refused, because a signature must cover the UTF-8 form.
+* A listing encodes a space as `%20`, which every client decodes.
+* The ARN of a KMS key has Amazon's form, which policies use.
+* An event calls the root key `root`, which stays the same when the root user is renamed.
 """

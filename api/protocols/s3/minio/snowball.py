@@ -10,6 +10,10 @@ The archive may be compressed with gzip or S2, must contain no link, and cannot 
 gets the metadata, tags, encryption and lock of the request, and the content type of its file name. An import, and
 replication to another kind of store, drop the header from an object's user metadata, so that the receiver does not
 extract that object.
+
+The header `x-amz-meta-minio-snowball-prefix` puts the files into a folder, and `x-amz-meta-minio-snowball-ignore-dirs`
+skips the folder entries. All archives of a process share 256 MiB of memory, beyond which a request gets SlowDown. With
+under 2 GiB of memory, that limit and the limit of one archive are lower.
 """
 
 from collections.abc import Iterator, Mapping

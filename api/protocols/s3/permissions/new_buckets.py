@@ -1,5 +1,7 @@
 """Authorizes the creation of a bucket with an access control list, object ownership and object lock.
 
+A bucket that is created with tags also needs `s3:TagResource`.
+
 Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
 that moment only its owner has access. A private ACL needs no separate permission, because it is the default.
 """
