@@ -111,15 +111,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     transaction_bytes_max: int = 2 * MIB
     """Largest body of a transaction, including the object contents."""
     connections_max: int | None = None
-    """Client connections per API process; scales with memory, from 640 (320 with HTTPS) to 4,096. At the limit, the
-    connection that has been idle the longest is closed. If none is idle, requests on new connections get 503
-    `SlowDown`, but health checks are still answered."""
+    """Client connections per API process; scales with memory, from 640 (320 with HTTPS) to 4,096."""
     connections_per_address_max: int = 2048
     """Connections from one client address, per API process, so that one client cannot use them all."""
     requests_in_flight_max: int = 512
-    """Concurrent requests per API process; additional ones get 503 `SlowDown`. Uploads that are slower than 512 KiB/s
-    do not count. The process lowers the limit, down to 32, while metadata reads take longer than a fifth of
-    `metadata_deadline_s`."""
+    """Concurrent requests per API process; additional ones get 503 `SlowDown`."""
     watchers_max: int = 1024
     """Requests that wait on a change feed, per API process; additional ones get 503. They do not count as in flight."""
     zips_max: int | None = None

@@ -26,6 +26,7 @@ import pytest_trilith
 import trilith
 from api.cli.commands import HELP_SECTIONS
 from api.cli.main import main
+from api.protocols.iam.protocol import responses as iam_errors
 from api.protocols.rest import errors as rest_errors
 from api.protocols.s3.protocol import errors as s3_errors
 from api.protocols.s3.protocol import operations
@@ -37,7 +38,9 @@ from cluster.local.common_settings import COMMON_SETTINGS
 from tests.api.operator.all_metrics import cluster_families, edge_families
 from tests.s3_coverage import parameters_of
 
-FOLDER = Path(__file__).parents[1] / "docs" / "reference"
+ROOT = Path(__file__).parents[1]
+PRODUCT = ("api", "chunkd", "cluster", "metaraft", "trilith")
+FOLDER = ROOT / "docs" / "reference"
 BEGIN = "<!-- `make reference` generates the following from the code. -->"
 END = "<!-- End of the generated part. -->"
 
@@ -45,6 +48,20 @@ SHARED_OPTION_USES_MIN = 20
 """An option that so many commands have, with the same help, is described only once."""
 
 SIGNATURE_WIDTH = 90
+
+CHOICES_IN_CELL_MAX = 8
+"""If an option has more possible values than this, they are listed below the table."""
+
+ERROR_CALLS = {
+    "refused": (
+        r"(?:[Rr]efused|Risk|_refuse_if_used|self._rule_error)\("
+        r'|Failed\(\s*"refused",|translate_refusal\(\s*"\w+",'
+    ),
+    "unavailable": r'(?:Unavailable|Rejected|Overloaded)\(|Failed\(\s*"unavailable",',
+    "outcome unknown": r"OutcomeUnknown\(",
+    "corrupt": r"Corrupt\(",
+}
+"""For each kind of error, a pattern of what stands in front of an error's code in the source."""
 
 INTERNAL_SETTINGS = ("format", "cluster_id", "founding_level", "founders", "takeover", "base", "ambiguous_durations")
 """The fields of `Config` that only Trilith sets."""
@@ -81,6 +98,8 @@ def commands():
                 yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
             yield from paragraphs(command.help)
             yield table(("option", "meaning"), [row for row in rows if row not in shared])
+            for name, values in long_choices(context).items():
+                yield item(f"Values of `{name}`", quoted(values)).removeprefix("* ")
             yield item("Shared options", ", ".join(row[0] for row in rows if row in shared)).removeprefix("* ")
             yield from paragraphs(command.epilog)
 
@@ -94,7 +113,21 @@ def contexts(parent, name):
 
 def options(context):
     records = (one.get_help_record(context) for one in context.command.params if isinstance(one, click.Option))
-    return [(f"`{flags}`", escaped(text)) for flags, text in filter(None, records)]
+    long = {f"[{'|'.join(values)}]" for values in long_choices(context).values()}
+    return [
+        (f"`{' '.join('NAME' if word in long else word for word in flags.split(' '))}`", escaped(text))
+        for flags, text in filter(None, records)
+    ]
+
+
+def long_choices(context):
+    """The possible values of each option that has too many of them for a table cell."""
+    return {
+        one.opts[-1]: [*map(str, one.type.choices)]
+        for one in context.command.params
+        if isinstance(one, click.Option) and not one.hidden and isinstance(one.type, click.Choice)
+        if len(one.type.choices) > CHOICES_IN_CELL_MAX and not one.metavar
+    }
 
 
 def settings():
@@ -168,13 +201,21 @@ def errors():
         for one in (Refused, Unavailable, OutcomeUnknown, Corrupt)
         for s3_code in [s3_errors.s3_error_code(one("", ""))]
     ]
-    yield "The status and the S3 code in this table apply to each error that the tables below do not list."
+    yield "The status and the S3 code in this table apply to each error that has no status of its own below."
     yield table(("kind", "status", "S3 code", "meaning"), rows)
-    for title, statuses in (("REST API", rest_errors.STATUS), ("S3 API", s3_errors.STATUS)):
-        yield f"## Codes of the {title}"
-        yield table(("status", "codes"), codes_by_value(statuses))
-    yield "S3 clients see some of Trilith's codes under the name that S3 has for them:"
-    yield table(("S3 code", "Trilith's codes"), [(f"`{a}`", b) for a, b in codes_by_value(s3_errors.S3_CODES)])
+    yield "## Codes of the REST API and the commands"
+    yield "These codes have a status of their own in the REST API and the operator API:"
+    yield codes_by_value(rest_errors.STATUS)
+    yield "All other codes have the status of their kind. Some occur only in a command, a log or another API."
+    others = {kind: sorted(codes - rest_errors.STATUS.keys()) for kind, codes in codes_in_source().items()}
+    yield "\n".join(item(kind, quoted(codes)) for kind, codes in others.items())
+    for title, statuses, names in (
+        ("S3 API", s3_errors.STATUS, s3_errors.S3_CODES),
+        ("IAM and STS APIs", iam_errors._STATUS, iam_errors._CODES),
+    ):
+        yield from (f"## Codes of the {title}", "Clients get only these codes:", codes_by_value(statuses))
+        yield "They see some of Trilith's codes under the name that AWS has for them:"
+        yield codes_by_value({code: f"`{name}`" for code, name in names.items()})
     yield "## Exit codes"
     for subject, codes in (("the `trilith` command", CommandExit), ("a process of the cluster", RoleExit)):
         comments = dict(re.findall(r"= (\d+)  # (?:EX_\w+: )?(.+)", inspect.getsource(codes)))
@@ -185,7 +226,20 @@ def codes_by_value(mapping):
     groups = defaultdict(list)
     for code, value in sorted(mapping.items()):
         groups[value].append(code)
-    return [(value, quoted(codes)) for value, codes in sorted(groups.items())]
+    return "\n".join(item(value, quoted(codes)) for value, codes in sorted(groups.items()))
+
+
+def codes_in_source():
+    """The error codes by kind, from the calls in `ERROR_CALLS` that have a literal or a constant as the code."""
+    source = "".join(file.read_text("utf-8") for top in PRODUCT for file in (ROOT / top).rglob("*.py"))
+    constants = defaultdict(set)
+    for name, code in re.findall(r'^([A-Z_]+) = "([A-Z][a-z]\w+)"', source, re.MULTILINE):
+        constants[name].add(code)
+    codes = {kind: set() for kind in ERROR_CALLS}
+    for kind, call in ERROR_CALLS.items():
+        for code, name in re.findall(rf'(?:{call})\s*(?:"([A-Z][\w.]+)"|([A-Z_]+)\b)', source):
+            codes[kind] |= {code} if code else constants[name]
+    return codes
 
 
 def s3_operations():

@@ -1,18 +1,15 @@
 """The generated reference matches the code, and the text around it names only what exists."""
 
 import re
-from pathlib import Path
 
 import pytest
 
-from tests.reference import FOLDER, PAGES, current_text, escaped
-
-ROOT = Path(__file__).parents[1]
+from tests.reference import FOLDER, PAGES, PRODUCT, ROOT, codes_in_source, current_text, escaped
 
 
 @pytest.fixture(scope="module")
 def source():
-    files = [file for top in ("api", "chunkd", "cluster", "metaraft", "trilith") for file in (ROOT / top).rglob("*.py")]
+    files = [file for top in PRODUCT for file in (ROOT / top).rglob("*.py")]
     return "".join(file.read_text("utf-8") for file in [*files, *ROOT.glob("*.py")])
 
 
@@ -29,11 +26,11 @@ def test_the_settings_page_has_exactly_the_variables_that_trilith_reads(source):
     assert {name for name in named - read if name.removesuffix("_FILE") not in read} <= {"_TRILITH_COMPLETE"}  # click's
 
 
-def test_the_common_errors_exist(source):
+def test_the_common_errors_are_among_the_codes_that_the_generator_finds():
     section = (FOLDER / "errors.md").read_text("utf-8").partition("## Common errors\n")[2].partition("\n## ")[0]
     codes = re.findall(r"`(\w+)`", " ".join(re.findall(r"^\| (.+?) \|", section, re.MULTILINE)))
     assert codes
-    assert [code for code in codes if f'"{code}"' not in source] == []
+    assert set(codes) - set().union(*codes_in_source().values()) == set()
 
 
 def test_markdown_in_a_help_text_stays_text():

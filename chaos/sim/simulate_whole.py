@@ -44,7 +44,7 @@ OTHER_DRIVES = "other-drives"
 DISASTERS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("backup", "recovery"), LAYOUTS),
     OTHER_DRIVES: (ONE_FOLDER, FOUR_DRIVES),
-    **dict.fromkeys(("mending", "salvage"), (ONE_FOLDER,)),
+    **dict.fromkeys(("self-repair", "salvage"), (ONE_FOLDER,)),
 }
 """The disasters that a seed can end with, each with the layouts that support it."""
 

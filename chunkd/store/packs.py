@@ -14,7 +14,8 @@ block hashes loses no data.
 
 Rules:
 * Until the table is loaded, no chunk is reported as missing. Calls that need the entire table wait for a short time,
-  and then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start.
+  and then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start. So
+  the time of a start does not grow with the number of chunks.
 * After each read, a reader checks that the table still has the record. So compaction never waits for readers.
 * A corrupt record stays where it is until its chunk is stored again or deleted. For a packed chunk, that is what
   quarantine means.

@@ -47,7 +47,8 @@ class SharedMemory(mmap.mmap):
         return made
 
     def use_huge_pages(self) -> None:
-        """Move the memory into huge pages, if the system has any. Blocks, and must be called before the first use.
+        """Move the memory into huge pages, if the system has any (Linux 6.1). Blocks, and must be called before the
+        first use.
 
         A direct write then has 4 segments instead of 2,048, and is twice as fast on a virtual disk (measured). The
         kernel needs a mapping that is aligned to huge pages, which `mmap.mmap` cannot create.

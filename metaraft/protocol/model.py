@@ -209,7 +209,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     """A contiguous range of an object's bytes, with its own digests.
 
     `seal` has the wrapped key of an encrypted part. `compressed` means that all its chunks went through the compressor,
-    which may have left them uncompressed.
+    which may have left them uncompressed. So the steward does not try to compress such a part again.
     """
 
     size: int

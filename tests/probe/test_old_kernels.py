@@ -1,4 +1,7 @@
-"""`trilith server` with and without the system calls of recent kernels, and with and without IPv6."""
+"""`trilith server` with and without the system calls of recent kernels, and with and without IPv6.
+
+A seccomp filter fails every system call that is newer than Linux 3.10. No test boots such an old kernel.
+"""
 
 import ctypes
 import errno

@@ -57,7 +57,7 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
         click.echo(escape_for_terminal(line))
 
 
-@inventory.command(short_help="Add or replace an inventory.")
+@inventory.command(short_help="Add or replace an inventory.", epilog=f"The columns are {', '.join(FIELDS)}.")
 @click.argument("source", metavar="BUCKET[/PREFIX]", type=TEXT, shell_complete=complete_object_name)
 @click.argument("destination", metavar="DESTINATION[/PREFIX]", type=TEXT, shell_complete=complete_object_name)
 @_id_argument
@@ -70,7 +70,7 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     metavar="FIELD",
     multiple=True,
     default=_DEFAULT_FIELDS,
-    help=f"A column to include; repeatable. The default is the first four of: {', '.join(FIELDS)}.",
+    help=f"A column to include; repeatable. The default is {', '.join(_DEFAULT_FIELDS)}.",
 )
 @partial_name_option
 @uses_object_port

@@ -11,8 +11,8 @@ from cluster.errors import Corrupt
 class DecompressingSink:
     """A `Sink` that receives the stored bytes of a compressed chunk, and passes the decompressed content to `sink`.
 
-    The pieces have up to `piece_bytes`, and at most one piece is decompressed ahead of `sink`. If the chunk is
-    encrypted, `decrypt` is called with its stored bytes in order.
+    The pieces have up to `piece_bytes`, and at most one piece is decompressed ahead of `sink`, so a high compression
+    ratio needs no more memory. If the chunk is encrypted, `decrypt` is called with its stored bytes in order.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Scrubs a backup: each run reads back a share of the files of earlier runs, and repairs any damage.
 
-* Each pack and each run has a position on a hash ring, given by its name. A run continues reading where the last run
-  stopped.
+* Each pack and each run has a position on a hash ring, given by the CRC-32 of its name. A run continues reading where
+  the last run stopped.
 * A run also reads the files that the last run could not repair, and the files listed in a **verdict**: a damage report
   that another command has stored in the destination.
 * A damaged chunk counts as missing, so the run uploads it again if the cluster still has it.

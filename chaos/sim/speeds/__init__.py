@@ -19,4 +19,7 @@ The simulated disk has far fewer than 17 million files, and the total time is ex
 steward's search reads as many metadata rows for each lost file as it would in a full cluster. The measurement ends when
 every chunk has all its replicas or fragments again. It includes the 15 minutes until the disk counts as absent, but not
 the replica scan that follows, or moving the files to their final disks.
+
+The time until the first copy does not grow with the number of chunks. With three hosts, the files of the lost disk can
+go only to the other disks of the same host, which then limit the repair.
 """

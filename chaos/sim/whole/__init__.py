@@ -24,8 +24,8 @@ Half of the seeds end with one of the following disasters. Afterwards, the clien
 * `other-drives`: A server's full backup is restored onto one to six unequal drives. The server must start there, accept
   a new bucket, and heal.
 * `recovery`: Two of three hosts are lost, or all members of a single host. `trilith recover` runs on what is left.
-* `mending`: On a server with one folder, an object that no client uses is damaged in the database or in the journal.
-  The server is only restarted, and must repair itself.
+* `self-repair`: On a server with one folder, an object that no client uses is damaged in the database or in the
+  journal. The server is only restarted, and must repair itself.
 * `salvage`: On a server with one folder, an object that no client uses is damaged in all copies of the metadata.
   `trilith recover` runs on that folder.
 

@@ -157,7 +157,7 @@ BY_NAME = {
     "backup": backup,
     OTHER_DRIVES: restore_onto_other_drives,
     "recovery": recovery,
-    "mending": metadata_repair,
+    "self-repair": metadata_repair,
     "salvage": salvage,
 }
 """The disasters, keyed by the names that the option `--with` accepts."""

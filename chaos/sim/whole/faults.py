@@ -418,9 +418,11 @@ class Faults:
         self._replace_expendable_drives("emptied")
 
     def older_copy(self) -> None:
+        """Replace the weak drive or host with an earlier state of itself."""
         self._replace_expendable_drives("older copy")
 
     def forked_copy(self) -> None:
+        """Replace the weak drive or host with a copy that has run separately."""
         self._replace_expendable_drives("forked copy")
 
     def _replace_expendable_drives(self, kind: str) -> None:

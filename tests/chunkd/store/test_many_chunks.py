@@ -1,6 +1,6 @@
 """The memory, the start and the listing of a disk with millions of chunks. `pytest -s` prints the figures."""
 
-# ruff: noqa: T201 - the figures are for the page of benchmarks
+# ruff: noqa: T201 - the figures
 
 import os
 import shutil
