@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -103,17 +102,6 @@ def is_copy_of(client: HttpClient, copy: tuple[Name, ObjectEntry], original: tup
     first = (yield from batches.stat(client, copy[0])).get("crc64nvme")
     second = (yield from batches.stat(client, original[0])).get("crc64nvme")
     return first is not None and first == second
-
-
-def require_readable_source(client: HttpClient, name: Name, entry: ObjectEntry | None = None) -> Steps[None]:
-    """Check that the cluster can read an object, and raise Refused (ContentLost) otherwise. A copy inside the store
-    reads no data, so it would succeed and could replace a good object. `entry` must come from a checked listing."""
-    is_unreadable = entry is not None and entry.unreadable is True
-    if entry is None:
-        with suppress(Refused):  # the copy reports a missing or forbidden source itself
-            is_unreadable = "unreadable" in (yield from batches.stat(client, name, checked=True))
-    if is_unreadable:
-        raise Refused("ContentLost", f"the data of {str(name)!r} is not on any responding disk; run `trilith check`")
 
 
 def _crc64nvme(opened: BinaryIO) -> int:

@@ -11,7 +11,7 @@ from api.cli.objects.transfers import quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_object_name
-from api.client import comparison, names
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
 from api.core.operations.permissions.sharing_schema import Removal
@@ -68,8 +68,6 @@ def mv(
             if not recursive:
                 if old == (new := names.copy_destination(new, old.key)):
                     raise click.UsageError(f"the source and the destination are both {escape_for_terminal(str(old))}")
-                if overwrite:
-                    run_alone(comparison.require_readable_source(client, old))
                 if plan:
                     _print_move_plan(client, old, new, overwrite=overwrite, as_json=as_json)
                 else:

@@ -36,7 +36,7 @@ from api.cli.options import (
 )
 from api.cli.output import print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
-from api.client import comparison, names
+from api.client import names
 from api.client.progress import escape_for_terminal
 from api.client.value_warnings import leading_slash_warning
 from cluster.errors import Refused
@@ -299,10 +299,7 @@ def _copy_inside_store(
         ends = f"{copied['source']} to {copied['bucket']}/{copied['key']}"
         return f"{'would copy' if plan else 'copied'} {escape_for_terminal(ends)}"
 
-    def copy(
-        origin: names.Name, goal: names.Name, entry: ObjectEntry | None, client: HttpClient, _: object = None
-    ) -> Steps[dict[str, Any]]:
-        yield from comparison.require_readable_source(client, origin, entry)
+    def copy(origin: names.Name, goal: names.Name, client: HttpClient, _: object = None) -> Steps[dict[str, Any]]:
         if plan:
             size = (yield from batches.stat(client, origin))["size"]
             return {"bucket": goal.bucket, "key": goal.key, "size": size, "source": str(origin)}
@@ -320,7 +317,7 @@ def _copy_inside_store(
             transfers.expect(target, count, count)
             for origin, goal, entry in copies():
                 is_small = entry is not None and entry.size <= SMALL_BYTES
-                transfers.submit(str(origin), 1, partial(copy, origin, goal, entry), results.add, may_group=is_small)
+                transfers.submit(str(origin), 1, partial(copy, origin, goal), results.add, may_group=is_small)
 
     source, folder = sources[0], names.parse_name(target)
     results, prefix = Results(line, as_json=as_json, quiet=quiet, plan=plan), names.with_trailing_slash(folder.key)
@@ -332,7 +329,7 @@ def _copy_inside_store(
             copy_all(len(origins), lambda: ((one, names.copy_destination(into, one.key), None) for one in origins))
         elif not recursive:
             ends = names.parse_name_with_key(source, version), names.copy_destination(folder, source)
-            results.add(run_alone(copy(*ends, None, client)))
+            results.add(run_alone(copy(*ends, client)))
         else:
             origin = names.parse_name(source, is_partial=is_partial)
             if not (listing := StoredListing(_objects_to_copy(client, origin, prefix))):
@@ -342,7 +339,7 @@ def _copy_inside_store(
 
 
 def _objects_to_copy(client: HttpClient, origin: names.Name, prefix: str) -> Iterator[ObjectEntry]:
-    for entry in listings.select_objects(client, origin, checked=True):
+    for entry in listings.select_objects(client, origin):
         if prefix or names.relative_key(origin.key, entry.key):
             yield entry
         else:

@@ -458,12 +458,10 @@ def _sync_to_folder(
         _delete_extra_files(folder, relative_names(), protected, options, result)
 
 
-def _list_source(
-    client: HttpClient, source: Name, options: SyncOptions, spared: list[str], *, checked: bool = False
-) -> StoredListing:
+def _list_source(client: HttpClient, source: Name, options: SyncOptions, spared: list[str]) -> StoredListing:
     """Return the objects to transfer. Raises Refused (NoSuchKey) if the prefix is empty, or if --delete would delete
     everything."""
-    listing = StoredListing(_objects_below_prefix(client, source, options.excluded, spared, checked=checked))
+    listing = StoredListing(_objects_below_prefix(client, source, options.excluded, spared))
     if options.delete and not listing:
         message = f"there are no objects below {source}{_besides_excluded(options)}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
@@ -535,7 +533,7 @@ def _sync_between_buckets(
     old, new = names.with_trailing_slash(source.key), names.with_trailing_slash(target.key)
     if source.bucket == target.bucket and (old.startswith(new) or new.startswith(old)):
         raise click.UsageError(f"{source} and {target} overlap; neither may contain the other")
-    originals = _list_source(client, source, options, [], checked=True)
+    originals = _list_source(client, source, options, [])
     copies, kept = _ObjectsAtTarget(client, target, options.excluded), EncryptionPreserver(client, target.bucket)
 
     def copy(
@@ -544,7 +542,6 @@ def _sync_between_buckets(
         origin, goal = Name(source.bucket, entry.key), Name(target.bucket, key)
         if existing is not None and (yield from comparison.is_copy_of(client, (goal, existing), (origin, entry))):
             return None
-        yield from comparison.require_readable_source(client, origin, entry)
         if not options.plan:
             headers = yield from kept.using(client).encryption_headers(goal, origin)
             yield from batches.copy(client, origin, goal, headers)

@@ -13,13 +13,13 @@ import trio
 from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_scheme, find_chunks_by_id, read_chunk_rows
 from api.core.data.nodes import Nodes
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import TrilithError, suppress_refused
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts
+from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Version
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.redundancy import chunk_redundancy
@@ -36,6 +36,10 @@ Otherwise every check would fail for an object with very many chunks.
 
 _BEGIN_SHARE = 0.2
 """The fraction of the readability check's time limit after which no additional objects are checked."""
+
+CONTENT_LOST_MESSAGE = (
+    "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
+)
 
 type _FileOnDisk = tuple[bytes, bytes]
 """A replica or fragment on a disk: the disk's id and the file's id."""
@@ -71,16 +75,35 @@ class ReadabilityChecker:
                 for name, found in zip(group, chunk_keys, strict=True):
                     if name is not None:
                         nursery.start_soon(_collect_chunk_keys, meta, name, found)
-            lost = await self._find_lost_chunks(
+            lost = await self._find_unreadable_chunks(
                 meta, set().union(*chunk_keys), began + _LOOKUP_SHARE * (deadline - began)
             )
-            verdicts += [not lost.isdisjoint(found) for found in chunk_keys]
+            verdicts += [not lost.keys().isdisjoint(found) for found in chunk_keys]
             if trio.current_time() > began + _BEGIN_SHARE * (deadline - began):
                 break
         return verdicts
 
-    async def _find_lost_chunks(self, meta: MetaCalls, chunk_keys: set[ChunkKey], until: float) -> set[ChunkKey]:
-        lost: set[ChunkKey] = set()
+    async def require_readable(self, version: Version, deadline: float) -> None:
+        """Check the source of a copy or a rename, which reads no data and could replace a good object by a lost one.
+
+        Raises Refused (ContentLost) if the disks lack the data, and Unavailable (NoCopyReached) if a disk that may have
+        the data does not respond.
+        """
+        if not isinstance(version.body, Parts | AssembledBody):
+            return
+        began, meta, chunk_keys = trio.current_time(), MetaCalls(self._meta, until=deadline), set[ChunkKey]()
+        await _collect_chunk_keys_of_version(meta, version, chunk_keys)
+        lost = await self._find_unreadable_chunks(meta, chunk_keys, began + _LOOKUP_SHARE * (deadline - began))
+        if any(lost.values()):
+            raise Refused("ContentLost", CONTENT_LOST_MESSAGE)
+        if lost:
+            raise Unavailable("NoCopyReached", "the disks that store the source do not respond", retry_after_s=1.0)
+
+    async def _find_unreadable_chunks(
+        self, meta: MetaCalls, chunk_keys: set[ChunkKey], until: float
+    ) -> dict[ChunkKey, bool]:
+        """Return the unreadable chunks, each with whether it stays unreadable even if all silent disks return."""
+        lost: dict[ChunkKey, bool] = {}
         for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             chunks = await read_chunk_rows(meta, scheme, chunk_ids)
             # Chunks that are not found under their recorded storage scheme belong to a bucket that is being converted
@@ -88,16 +111,19 @@ class ReadabilityChecker:
             if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
                 chunks += await find_chunks_by_id(meta, [*moved])
             for choose in (_files_needed_for_read, _all_replicas_or_fragments):
-                there = await self._find_existing_files({file for chunk in chunks for file in choose(chunk)}, until)
-                chunks = [chunk for chunk in chunks if _is_chunk_lost(chunk, there)]
-            lost |= {(scheme, chunk.chunk_id) for chunk in chunks}
+                there = await self._look_up_files({file for chunk in chunks for file in choose(chunk)}, until)
+                chunks = [chunk for chunk in chunks if _is_chunk_lost(chunk, there, if_silent=False)]
+            lost |= {(scheme, chunk.chunk_id): _is_chunk_lost(chunk, there, if_silent=True) for chunk in chunks}
         return lost
 
-    async def _find_existing_files(self, files: set[_FileOnDisk], until: float) -> set[_FileOnDisk]:
-        there: set[_FileOnDisk] = set()
+    async def _look_up_files(self, files: set[_FileOnDisk], until: float) -> dict[_FileOnDisk, bool]:
+        """Return whether each file exists. The files of a disk that does not respond are omitted."""
+        there: dict[_FileOnDisk, bool] = {}
         by_disk: dict[bytes, list[bytes]] = {}
         for disk_id, file_id in files:
             by_disk.setdefault(disk_id, []).append(file_id)
+        if not by_disk:
+            return there
 
         async def look_up(node: ChunkClient, ids: list[bytes]) -> None:
             found: Sequence[bool] = [True] * len(ids)
@@ -106,7 +132,7 @@ class ReadabilityChecker:
                     found = await node.has_chunks(ids, deadline=until + 1)
                 except TrilithError:
                     return
-            there.update((node.disk_id, file_id) for file_id, has in zip(ids, found, strict=True) if has)
+            there.update(((node.disk_id, file_id), has) for file_id, has in zip(ids, found, strict=True))
 
         async with open_unwrapping_nursery() as nursery:
             for node in self.nodes.responding_daemons():
@@ -116,9 +142,14 @@ class ReadabilityChecker:
 
 
 async def _collect_chunk_keys(meta: MetaCalls, name: ObjectName, chunk_keys: set[ChunkKey]) -> None:
-    with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchUpload"):
-        body = (await meta.read(GetObject(name.bucket, name.key, with_holders=False, which=name.which))).version.body
-        if isinstance(body, Parts):
+    with suppress_refused("NoSuchKey", "NoSuchVersion"):
+        found = await meta.read(GetObject(name.bucket, name.key, with_holders=False, which=name.which))
+        await _collect_chunk_keys_of_version(meta, found.version, chunk_keys)
+
+
+async def _collect_chunk_keys_of_version(meta: MetaCalls, version: Version, chunk_keys: set[ChunkKey]) -> None:
+    with suppress_refused("NoSuchUpload"):
+        if isinstance(body := version.body, Parts):
             chunk_keys.update((part.scheme, ref.chunk_id) for part in body.parts for ref in part.chunks)
         elif isinstance(body, AssembledBody):
             numbers = tuple(number for number, _ in body.parts)
@@ -138,6 +169,7 @@ def _files_needed_for_read(chunk: ListedChunk) -> list[_FileOnDisk]:
     return _all_replicas_or_fragments(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, ErasureCoded) else 1]
 
 
-def _is_chunk_lost(chunk: ListedChunk, there: set[_FileOnDisk]) -> bool:
-    holders = [[disk_id for disk_id in file.holders if (disk_id, file.chunk_id) in there] for file in chunk.files]
+def _is_chunk_lost(chunk: ListedChunk, there: dict[_FileOnDisk, bool], *, if_silent: bool) -> bool:
+    """Return whether too few files of a chunk exist. `if_silent` is assumed for each file that is not in `there`."""
+    holders = [[disk for disk in file.holders if there.get((disk, file.chunk_id), if_silent)] for file in chunk.files]
     return chunk_redundancy(chunk.scheme, holders).state == "lost"

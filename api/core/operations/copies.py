@@ -102,8 +102,8 @@ class Copies(ObjectReads):
         read if the source lacks that checksum. `require_tags` authorizes the tags that are copied. `large_puts` stores
         the content if it must be written again and is too large for one part.
 
-        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed), and Unavailable (SourceChanged) if
-        the source changed during every attempt.
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed), the errors of `require_readable`,
+        and Unavailable (SourceChanged) if the source changed during every attempt.
         """
         choice = resolve_encryption(new.encryption, await self._buckets.find_for_write(target[0], call, new.encryption))
         await self._writer.storage_class_scheme(new.storage_class)
@@ -185,7 +185,7 @@ class Copies(ObjectReads):
     async def _find_source(
         self, source: ObjectToCopy, source_key: bytes | None, condition: Condition, call: Call, *, with_holders: bool
     ) -> tuple[UnlockedVersion | None, Refused | None]:
-        """Find the source of a copy and decrypt its object key.
+        """Find the source of a copy, decrypt its object key, and check that the disks have its data.
 
         If the call has an idempotency key, a refusal is returned instead of raised. An earlier attempt may have
         succeeded, and may even have replaced the source.
@@ -194,11 +194,13 @@ class Copies(ObjectReads):
             found = await self.find_copy_source(source, condition, call, with_holders=with_holders)
             if found.version.encryption is not None and not with_holders:
                 found = await self.find_copy_source(source, condition, call, with_holders=True)
-            return await self.decrypt_object_key(found, source.key, source_key, call), None
+            origin = await self.decrypt_object_key(found, source.key, source_key, call)
+            await self.require_readable(found, call)
         except Refused as error:
             if call.idempotency is None:
                 raise
             return None, error
+        return origin, None
 
     async def _copy_sharing_chunks(
         self,

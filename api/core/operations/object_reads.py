@@ -145,6 +145,10 @@ class ObjectReads:
         name = ObjectName(found.alias or found.bucket.name, key, which)
         return any(await self._reader.readability.check_which_objects_unreadable([name], call.deadline))
 
+    async def require_readable(self, found: ObjectFound, call: Call) -> None:
+        """Check that the disks have a version's data. Raises the errors of `ReadabilityChecker.require_readable`."""
+        await self._reader.readability.require_readable(found.version, call.deadline)
+
     async def inspect_chunks(self, found: ObjectFound, cursor: str, limit: int, call: Call) -> ChunkPage:
         """Return a page of a version's chunks with their verified replicas. The caller must be an administrator.
 

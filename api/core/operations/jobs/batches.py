@@ -15,7 +15,7 @@ from api.core.access.policies.acl import acl_condition_keys, canned_acl
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.public_access import blocks_acl
 from api.core.access.principal import ConditionValues, Context, access_denied_error, tag_condition_keys
-from api.core.data.readability import ReadabilityChecker
+from api.core.data.readability import CONTENT_LOST_MESSAGE, ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
 from api.core.operations.jobs.actors import CallWithContext
@@ -48,10 +48,6 @@ _PER_KEY_ERRORS = frozenset(
     }
 )
 """Error codes that concern only one key. A job skips that key and continues with the next key."""
-
-_CONTENT_LOST_MESSAGE = (
-    "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
-)
 
 
 @dataclass(slots=True)
@@ -166,7 +162,7 @@ class BatchPlanner:
         """Check that the job's change to one key would neither do harm nor be refused by its commit. Raises Refused
         otherwise."""
         if is_lost:
-            raise Refused("ContentLost", _CONTENT_LOST_MESSAGE)
+            raise Refused("ContentLost", CONTENT_LOST_MESSAGE)
         if pair.no_room:
             raise Refused("QuotaExceeded", pair.no_room)
         source, target = pair.source, found.target

@@ -65,8 +65,8 @@ class TransactionPlan:
             self._builders[number] = lambda: command
 
     async def store(self) -> None:
-        """Store the object bodies of all steps. Raises the errors of `Writer.store`, annotated with the number of the
-        step."""
+        """Store the object bodies of all steps, and check that the disks have the bodies that steps share with their
+        sources. Raises the errors of `Writer.store` and `require_readable`, annotated with the number of the step."""
         waiting, errors = iter(self._stores.items()), list[TrilithError]()
 
         async def work() -> None:
@@ -105,7 +105,7 @@ class TransactionPlan:
             case Copy():
                 return await self._plan_copy(number, step, await self._find_source(step, call), call)
             case Rename():
-                return await self._plan_rename(step, await self._find_source(step, call), call)
+                return await self._plan_rename(number, step, await self._find_source(step, call), call)
             case Delete():
                 bypass = step.bypass and await self.step_authorizer.may_bypass_governance_retention(name, call)
                 self.sources.record_object_deleted(name)
@@ -132,9 +132,11 @@ class TransactionPlan:
         await self.step_authorizer.authorize_source(step, source.properties, call)
         return source
 
-    async def _plan_rename(self, step: Rename, source: PredictedSource, call: Call) -> RenameObject:
+    async def _plan_rename(self, number: int, step: Rename, source: PredictedSource, call: Call) -> RenameObject:
         bucket, old, new = step.name.bucket, step.source.key, step.name.key
         await self.operations.keys.authorize_rename(source.properties.encryption, (bucket, old), (bucket, new), call)
+        if "*" not in (step.condition.if_none_match or ()):  # a rename to an unused name cannot replace a good object
+            self._stores[number] = partial(self._require_readable, source, call)
         self.sources.record_object_deleted(step.source)
         self.sources.record_object_written(step.name, source.properties, source.content)
         owner = call.principal.name
@@ -161,6 +163,7 @@ class TransactionPlan:
             self._copies[number] = check
             await self._plan_write(number, step, new, content, call)
             return None
+        self._stores[number] = partial(self._require_readable, source, call)
         self.sources.record_object_written(name, new, source.content)
         metadata = described.content_type, described.headers, described.user_metadata
         return CopyObject(
@@ -178,6 +181,12 @@ class TransactionPlan:
             encryption=encryption,
             storage_class=new.storage_class,
         )
+
+    async def _require_readable(self, source: PredictedSource, call: Call) -> None:
+        if not isinstance(source.content, bytes):
+            await self.operations.objects.require_readable(
+                source.content, self.operations.commits.with_new_deadline(call)
+            )
 
     async def _open_source_content(self, source: PredictedSource, call: Call) -> UnlockedVersion | bytes:
         if isinstance(found := source.content, bytes):

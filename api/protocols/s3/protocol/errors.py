@@ -118,6 +118,7 @@ S3_CODES: dict[str, str] = {
     "BadBody": "InvalidRequest",
     "BadPartNumber": "InvalidArgument",
     "BadSetting": "InvalidRequest",
+    "ContentLost": "InternalError",
     "EncryptionChanged": "SlowDown",
     "InvalidCredentials": "AccessDenied",
     "InvalidHeader": "InvalidArgument",

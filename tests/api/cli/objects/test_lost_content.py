@@ -1,20 +1,25 @@
 """No command takes an object that the cluster cannot read for a good one."""
 
 import json
+import re
 
 import pytest
 
+import trilith as package
 from api.client.s3 import S3Client
 from api.core.data import readability
 from tests.api.cli.jobs.running import with_steward
 from tests.api.cli.served import commands
 from tests.api.migration.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
+from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 from tests.polling import until
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 from trilith._client import multipart
+from trilith._client.names import Name
+from trilith._client.paths import copy_headers
 from trilith._protocol.content_check import CHECK_CONTENT, UNREADABLE
 
 OLD, NEW = random_bytes(5000), random_bytes(6000)
@@ -146,3 +151,61 @@ async def test_no_copy_replaces_a_readable_object_by_a_lost_one():
         for command in (("cp",), ("mv", "--overwrite")):
             assert "ContentLost" in (await trilith(*command, "s3://default/from/a", "s3://default/to/", code=1)).stderr
         assert (await cluster.get("/objects/to/a")).body == NEW
+
+
+@pytest.mark.parametrize("in_parts", [False, True])
+async def test_no_interface_copies_or_renames_a_lost_object_over_a_readable_one(in_parts, tmp_path, monkeypatch):
+    def in_transaction(change_it):
+        with box.transaction() as change:
+            change_it(change)
+
+    def try_each_interface():
+        for attempt in (
+            lambda: box.copy("lost", "good"),
+            lambda: in_transaction(lambda change: change.copy("lost", "good")),
+            lambda: in_transaction(lambda change: change.rename("lost", "good")),
+            lambda: in_transaction(
+                lambda change: (change.rename("lost", "free", if_absent=True), change.copy("free", "good"))
+            ),
+        ):
+            with raises_code(package.Refused, "ContentLost"):
+                attempt()
+        with S3Client(access) as s3:
+            s3.pause = lambda *_: None
+            upload = re.search(
+                b"<UploadId>(.*)</UploadId>", s3.call("POST", "/default/good", query={"uploads": ""}).body()
+            )
+            for query, header, reason in (
+                ({}, "x-amz-copy-source", "not on any responding disk"),
+                ({"renameObject": ""}, "x-amz-rename-source", "not on any responding disk"),
+                ({"uploadId": upload[1].decode(), "partNumber": "1"}, "x-amz-copy-source", "chunk"),
+            ):
+                with pytest.raises(package.TrilithError, match=reason):
+                    s3.call("PUT", "/default/good", query=query, headers={header: "/default/lost"}).body()
+        assert box.get("good").content == NEW
+        in_transaction(lambda change: change.rename("lost", "free", if_absent=True))
+
+    monkeypatch.setattr(multipart, "LARGE_BYTES", 0 if in_parts else 1 << 20)
+    (tmp_path / "old").write_bytes(OLD)
+    async with running_cluster() as cluster, served(cluster) as access:
+        with package.Client(access.endpoint, access_key=ACCESS, secret_key=SECRET) as store:
+            box = store.bucket("default")
+            await in_thread(box.put, "lost", tmp_path / "old")
+            await lose(cluster, 3)
+            await cluster.put("/objects/good", NEW)
+            await in_thread(try_each_interface)
+
+
+async def test_a_copy_can_be_retried_while_the_disks_of_its_source_are_down():
+    async with running_cluster() as cluster:
+
+        async def copy():
+            return await cluster.call("PUT", "/objects/b", headers=copy_headers(Name("default", "a")))
+
+        await cluster.put("/objects/a", OLD)
+        await cluster.wait_for_copies("a", 3)
+        await cluster.stop("chunk-1")
+        await cluster.stop("chunk-2")
+        assert (await copy()).status < 300
+        await cluster.stop("chunk-3")
+        refused(await copy(), 503, "NoCopyReached")
