@@ -250,7 +250,7 @@ class Bucket:
         The iteration ends at the present, unless `follow` is true. Raises `Refused` with the code `CursorExpired` if
         the feed no longer has all changes after the cursor.
         """
-        wait_s = min(_WAIT_S_MAX, max(1, int(self._pool.timeout_s / 2))) if follow else 0
+        wait_s = min(_WAIT_S_MAX, max(1, int((self._pool.access.timeout_s or 0) / 2))) if follow else 0
         query = {"since": _point(since), "prefix": prefix, "wait": str(wait_s)}
         while True:
             page = self._pool.get(f"{self._path}/changes", _ChangePage, query)

@@ -67,8 +67,9 @@ class Client:
         access, operator_endpoints = _find_cluster(endpoint, profile, keys)
         if ca_file is not None:
             access = replace(access, ca_file=os.fspath(ca_file))
+        access = replace(access, timeout_s=timeout, attempts=retries + 1)
         self._operator = _at(access, operator_endpoint or operator_endpoints or access.endpoints)
-        self._pool = Pool(access, timeout_s=timeout, attempts=retries + 1)
+        self._pool = Pool(access)
 
     def __enter__(self) -> Self:
         return self
@@ -108,7 +109,7 @@ class Client:
 
     def status(self) -> Status:
         """Return the state of the cluster. This needs access to the operator port, and the key of an administrator."""
-        with HttpClient(find_settings_for_port(self._operator, "operator"), timeout_s=self._pool.timeout_s) as client:
+        with HttpClient(find_settings_for_port(self._operator, "operator")) as client:
             return client.fetch("GET", "/status", Status)
 
 

@@ -179,8 +179,8 @@ class HttpClient:
         self._signer = Signer(access)
         self.encryption = dict(access.encryption)
         self.storage_class = {"x-amz-storage-class": access.storage_class} if access.storage_class else {}
-        self._timeout_s = timeout_s
-        self._attempts = attempts
+        self._timeout_s = access.timeout_s or timeout_s
+        self._attempts = access.attempts or attempts
         self._pause = pause
         self._connection: http.client.HTTPConnection | None = None
         self._server: Server | None = None

@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, cast
 
 lazy from awscrt.checksums import crc64nvme
 
-from trilith._client.http import ATTEMPTS, PIECE_BYTES, HttpClient, decode
+from trilith._client.http import PIECE_BYTES, HttpClient, decode
 from trilith._client.name_collisions import name_collision_error
 from trilith._client.names import Name
 from trilith._client.paths import bucket_path, copy_headers, object_path, version_query
@@ -168,17 +168,16 @@ def download_to_standard_output(client: HttpClient, source: Name, meter: Meter) 
 
 def _download_with_retries(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) -> int:
     """Download an object to `sink`, restarting from the beginning if the connection fails midway."""
-    for attempt in range(1, ATTEMPTS):
+    attempt = 0
+    while True:
         try:
             return _download(client, source, sink, meter)
         except Unavailable as error:
-            client.close()
             if error.code != "BrokenBody":
                 raise
-            client.pause(attempt)
+            client.pause_after_broken_body(error, attempt := attempt + 1)
             sink.seek(0)
             sink.truncate()
-    return _download(client, source, sink, meter)
 
 
 def _download(client: HttpClient, source: Name, sink: BinaryIO, meter: Meter) -> int:

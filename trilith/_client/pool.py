@@ -17,8 +17,8 @@ _IDLE_MAX = 64
 class Pool:
     """A pool of connections to one cluster. It opens another connection whenever all are in use."""
 
-    def __init__(self, access: ConnectionSettings, *, timeout_s: float, attempts: int) -> None:
-        self.access, self.timeout_s, self._attempts = access, timeout_s, attempts
+    def __init__(self, access: ConnectionSettings) -> None:
+        self.access = access
         self._idle: list[tuple[int, HttpClient]] = []
         self._closes = 0
         weakref.finalize(self, _close_all, self._idle)
@@ -66,7 +66,7 @@ class Pool:
             try:
                 pid, client = self._idle.pop()
             except IndexError:
-                return HttpClient(self.access, timeout_s=self.timeout_s, attempts=self._attempts)
+                return HttpClient(self.access)
             if pid == os.getpid() and not client.is_closed_by_server():  # a forked child must not share a socket
                 return client
             client.close()

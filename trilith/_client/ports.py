@@ -56,8 +56,9 @@ def fetch_ports_document(access: ConnectionSettings, attempts: int = ATTEMPTS) -
 
     Raises Unavailable if the server cannot be reached.
     """
+    timeout_s, attempts = min(_TIMEOUT_S, access.timeout_s or _TIMEOUT_S), min(attempts, access.attempts or attempts)
     try:
-        with HttpClient(replace(access, confirmed=True), timeout_s=_TIMEOUT_S, attempts=attempts) as client:
+        with HttpClient(replace(access, confirmed=True, timeout_s=timeout_s, attempts=attempts)) as client:
             return _request_ports_document(client)
     except Corrupt:
         return None

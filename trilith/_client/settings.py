@@ -49,6 +49,10 @@ class ConnectionSettings:
     """The storage class of the objects that the client writes."""
     fallbacks: tuple[str, ...] = ()
     """Additional endpoints of the same cluster, which are used while `endpoint` fails."""
+    timeout_s: float | None = None
+    """How long each connection may be silent. It overrides the argument of `HttpClient`."""
+    attempts: int | None = None
+    """How often each request is sent at most. It overrides the argument of `HttpClient`."""
     is_internal: bool = False
     """Whether the client is one of the host's own processes, which skip body encryption to avoid loading its
     library."""

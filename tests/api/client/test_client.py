@@ -13,7 +13,7 @@ import trilith
 from api.client import logins
 from tests.api.client.http_script import answering, scripted
 from tests.api.refusals import raises_code
-from trilith._client import http, objects
+from trilith._client import http, multipart, objects
 from trilith._client.names import Name
 from trilith._client.profiles import Profile
 from trilith._client.progress import NoMeter
@@ -95,6 +95,22 @@ def test_a_write_is_not_retried_once_the_cluster_may_have_forgotten_its_result(m
             box_at(script).delete("x")
         box_at(script).delete("y")
     assert [seen.target[-1] for seen in script.seen] == ["x", "y"]
+
+
+@pytest.mark.parametrize("retries", [0, 9])
+def test_the_retries_of_the_client_govern_the_transfers_of_files(tmp_path, monkeypatch, retries):
+    monkeypatch.setattr(multipart, "LARGE_BYTES", 0)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    (file := tmp_path / "x").write_text("x")
+    begun = [answering(403), answering(200, b'{"key": "x", "upload_id": "1", "created": "2026-01-01T00:00:00Z"}')]
+    busy = [answering(503, headers="X-Error-Code: NoQuorum\r\n")] * (retries + 1)
+    with scripted(*begun, *busy, *[breaking_off()] * (retries + 1)) as script:
+        box = trilith.Client(script.endpoint, access_key="AK", secret_key="SK", retries=retries).bucket("box")
+        with raises_code(trilith.Unavailable, "NoQuorum"):
+            box.put("x", file)
+        with raises_code(trilith.Unavailable, "BrokenBody"):
+            box.download("x", file)
+    assert [seen.method for seen in script.seen[2:]] == ["PUT"] * (retries + 1) + ["GET"] * (retries + 1)
 
 
 def test_an_empty_key_does_not_share_the_entire_bucket():
