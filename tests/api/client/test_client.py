@@ -102,7 +102,10 @@ def test_the_retries_of_the_client_govern_the_transfers_of_files(tmp_path, monke
     monkeypatch.setattr(multipart, "LARGE_BYTES", 0)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     (file := tmp_path / "x").write_text("x")
-    begun = [answering(403), answering(200, b'{"key": "x", "upload_id": "1", "created": "2026-01-01T00:00:00Z"}')]
+    begun = [
+        answering(403, headers="Connection: close\r\n"),
+        answering(200, b'{"bucket": "box", "key": "x", "upload_id": "1", "created": "2026-01-01T00:00:00Z"}'),
+    ]
     busy = [answering(503, headers="X-Error-Code: NoQuorum\r\n")] * (retries + 1)
     with scripted(*begun, *busy, *[breaking_off()] * (retries + 1)) as script:
         box = trilith.Client(script.endpoint, access_key="AK", secret_key="SK", retries=retries).bucket("box")
@@ -110,7 +113,7 @@ def test_the_retries_of_the_client_govern_the_transfers_of_files(tmp_path, monke
             box.put("x", file)
         with raises_code(trilith.Unavailable, "BrokenBody"):
             box.download("x", file)
-    assert [seen.method for seen in script.seen[2:]] == ["PUT"] * (retries + 1) + ["GET"] * (retries + 1)
+    assert ["/objects/" in seen.target for seen in script.seen[2:]] == [False] * len(busy) + [True] * len(busy)
 
 
 def test_an_empty_key_does_not_share_the_entire_bucket():

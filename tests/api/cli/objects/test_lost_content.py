@@ -200,12 +200,13 @@ async def test_a_copy_can_be_retried_while_the_disks_of_its_source_are_down():
     async with running_cluster() as cluster:
 
         async def copy():
-            return await cluster.call("PUT", "/objects/b", headers=copy_headers(Name("default", "a")))
+            headers = {name.lower(): value for name, value in copy_headers(Name("default", "a")).items()}
+            return await cluster.call("PUT", "/objects/b", headers=headers)
 
         await cluster.put("/objects/a", OLD)
         await cluster.wait_for_copies("a", 3)
         await cluster.stop("chunk-1")
         await cluster.stop("chunk-2")
-        assert (await copy()).status < 300
+        assert (await copy()).json["size"] == len(OLD)
         await cluster.stop("chunk-3")
         refused(await copy(), 503, "NoCopyReached")
