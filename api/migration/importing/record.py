@@ -61,13 +61,18 @@ class ImportRecord(LockedDatabase):
         """
         self.keeps_confirmations = directory is None
         path = import_record_path(source, target) if directory is None else directory / "import.db"
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
         except BlockingIOError:
             raise Refused(
                 "ImportRunning", f"another process is already importing from {source}, and has locked {path}"
             ) from None
+        except OSError as error:
+            advice = "; set XDG_STATE_HOME to a folder that you can write to" * (directory is None)
+            raise Refused(
+                "CannotRecord", f"cannot write the import record in {path.parent} ({error.strerror}){advice}"
+            ) from error
         try:
             super().__init__(
                 sqlite3.connect(path, isolation_level=None, check_same_thread=False),

@@ -42,3 +42,10 @@ def test_only_one_process_imports_from_a_store(tmp_path: Path, monkeypatch: pyte
             pass
     with ImportRecord("source", "target"):
         pass
+
+
+def test_an_unusable_state_folder_is_named_with_the_remedy(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "file"))
+    with pytest.raises(Refused, match=r"cannot write the import record in .*file.*set XDG_STATE_HOME"):
+        ImportRecord("source", "target")
