@@ -1,6 +1,7 @@
 """Echoes the warnings of all nodes to the supervisor's standard error, which is a container's log or the journal.
 
-The log files contain all lines. Here, repeated lines are suppressed, and lines are dropped while nothing reads them.
+The log files contain all lines. Here, repeated lines are suppressed, and lines are dropped while nothing reads them. A
+terminal gets plain text instead of JSON.
 """
 
 import atexit
@@ -13,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Buffer, Iterator
 from contextlib import suppress
+lazy import json
 
 from cluster.limits import KIB
 
@@ -34,6 +36,7 @@ _LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # cannot match in
 _EVENT = re.compile(rb'"event": ?"(\w*)')
 _TEXT = re.compile(rb"\n[^{\n]")
 _REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports or handles these events itself
+_CONTEXT_FIELDS = ("time", "role", "node", "part")
 _PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # journal priority prefixes from sd-daemon(3)
 _PENDING_BYTES_MAX = 256 * KIB
 _WRITE_S = 0.1  # how long to wait for a write to standard error; a slower write continues in the background
@@ -51,8 +54,20 @@ class WarningEcho:
         if sys.stderr is not None and DETACHED_VARIABLE not in os.environ:
             with suppress(OSError):
                 if lines := [*self.select(output, time.monotonic())]:
+                    if os.isatty(2):
+                        lines = [(level, self.as_plain_text(line)) for level, line in lines]
                     is_journal = _is_stderr_journal()
                     sys.stderr.write("".join(f"{_PRIORITIES[level] * is_journal}{line}\n" for level, line in lines))
+
+    def as_plain_text(self, line: str) -> str:
+        """Return a JSON log line in a form for people, and any other line unchanged."""
+        try:
+            fields = json.loads(line)
+            title = f"{fields.pop('level')}: {self._node}: {fields.pop('event')}"
+        except ValueError, KeyError:
+            return line
+        values = (f"{name}={value!r}" for name, value in fields.items() if name not in _CONTEXT_FIELDS)
+        return " ".join((title, *values))
 
     def select(self, output: bytes, now: float) -> Iterator[tuple[bytes, str]]:
         """Yield the level and the text of each line that should be echoed."""

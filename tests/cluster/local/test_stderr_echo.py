@@ -14,6 +14,13 @@ def shown(warnings, output, now=0.0):
     return [text for _, text in warnings.select(output, now)]
 
 
+def test_a_terminal_gets_plain_text(monkeypatch, capsys):
+    monkeypatch.delenv("TRILITH_DETACHED", raising=False)
+    monkeypatch.setattr(os, "isatty", lambda _: True)
+    WarningEcho("a").show(line("warning", "slow", node="a", seconds=2, path="\x1b") + b"Traceback\n")
+    assert capsys.readouterr().err == "warning: a: slow seconds=2 path='\\x1b'\na: Traceback\n"
+
+
 def test_only_warnings_errors_and_tracebacks_are_shown():
     request, warning = line("info", "request", path='"level": "error"\nx'), line("warning", "disk_down")
     assert shown(WarningEcho("a"), request * 2) == []
