@@ -12,8 +12,9 @@ lazy from cluster.planner.space import capacities, usable_bytes_of_server
 _NAMES_MAX = 5
 
 
-def describe_layout(server: Server) -> str:
-    """Return the role of each drive, the usable space, and the losses that the layout survives."""
+def describe_layout(server: Server, free_bytes: int | None = None) -> str:
+    """Return the role of each drive, the usable space, and the losses that the layout survives. `free_bytes` is the
+    size of the objects that still fit, as the status reports it."""
     width = max(len(one.folder) for one in server.drives)
     lines = [f"layout of {plural(len(server.drives), 'folder')}:"]
     for one in server.drives:
@@ -21,7 +22,8 @@ def describe_layout(server: Server) -> str:
         kind *= one.works  # the folder of an unmounted drive is on another drive
         lines.append(f"  {one.folder:{width}}  {human_bytes(one.size_bytes):>10}  {kind:3}  {_role(one)}")
     usable, scheme = human_bytes(usable_bytes_of_server(server)), server.default.describe()
-    lines += [f"  usable: about {usable} in total, with {scheme}", f"  {describe_protection(server)}"]
+    free = "" if free_bytes is None else f"; about {human_bytes(free_bytes)} are free now"
+    lines += [f"  usable: about {usable} in total, with {scheme}{free}", f"  {describe_protection(server)}"]
     if server.default.parity < min(server.choices.parity, sum(one.has_objects for one in server.drives) // 2):
         reason = "you have chosen that scheme" if server.choices.fixed_scheme else "more parity would cost space"
         lines.append(f"  the storage class EC:{server.choices.parity} is not met with {scheme}, because {reason}")

@@ -79,6 +79,7 @@ def test_an_ssd_beside_hard_drives_serves_the_metadata_and_may_be_lost():
     objects, server = start(site), site.servers[0]
     assert planned.partition("usable")[0] in server.running.said
     assert "about 151.8 GiB in total, with erasure coding 2+2" in planned
+    assert re.search(r"in total, with erasure coding 2\+2; about 15\d\.\d GiB are free now", server.running.said)
     assert site.status()["codings"][0]["usable_bytes"] == pytest.approx(151.8 * GIB, abs=0.3 * GIB)
     assert "the loss of 2 drives with metadata needs `trilith recover`" in site.status()["protection"]["summary"][-1]
     assert "but the metadata may need recovery" in site.run("class", "list")

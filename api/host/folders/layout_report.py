@@ -41,7 +41,8 @@ def print_layout(folders: FolderSet, config: Config, endpoints: Endpoints, expec
         }
         server = describe_server(folders.config, folders.layout, folders.choices, folders.server_folders, disks)
         if any(one.has_objects for one in server.drives):
-            print_message(describe_layout(server))
+            standard = (facts.get("classes") or [facts])[0]
+            print_message(describe_layout(server, standard.get("usable_bytes")))
             # A restored server converts its objects only after it is resumed.
             is_converting = facts.get("paused") or facts.get("rewrites")
             if server.default.parity and (is_converting or (facts.get("protection") or {}).get("single_copy_buckets")):
