@@ -118,7 +118,6 @@ S3_CODES: dict[str, str] = {
     "BadBody": "InvalidRequest",
     "BadPartNumber": "InvalidArgument",
     "BadSetting": "InvalidRequest",
-    "ContentLost": "InternalError",
     "EncryptionChanged": "SlowDown",
     "InvalidCredentials": "AccessDenied",
     "InvalidHeader": "InvalidArgument",

@@ -177,15 +177,16 @@ async def test_a_copy_of_an_object_in_parts_shares_them(o: LocalOperations) -> N
     assert await o.get("copy") == b"".join(parts)
 
 
-async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(o: LocalOperations) -> None:
+async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(
+    o: LocalOperations, monkeypatch
+) -> None:
     data = random_bytes(100_000)
     await o.put("a", data)
     crc = Checksum(zlib.crc32(data).to_bytes(4, "big"))
     written = await o.copy(ObjectToCopy("bucket", "a"), "b", algorithm="CRC32")
     assert next(iter(written.checksums.items())) == ("CRC32", crc)
     assert set(written.checksums) == {"CRC32", "CRC64NVME", "SHA256", "BLAKE3"}
-    for number in range(3):
-        await o.disks.stop(number)
+    monkeypatch.setattr(o.do.objects, "open_content", None)
     again = await o.copy(ObjectToCopy("bucket", "b"), "c", algorithm="SHA256")
     assert next(iter(again.checksums.items())) == ("SHA256", Checksum(hashlib.sha256(data).digest()))
     assert set(again.checksums) == set(written.checksums)
