@@ -186,8 +186,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     direct_read_bytes_max: int = 1024 * GIB
     """Largest database that API processes and stewards read directly, without RPC; 0 turns direct reads off."""
     feed_bytes_max: int = GIB
-    """Maximum combined size of all change feeds, about five million changes. Above it, the largest feeds are trimmed.
-    The value on the steward's host applies."""
+    """Maximum combined size of all change feeds, about five million changes of 120 bytes plus their key. Above it, the
+    largest feeds are trimmed. The value on the steward's host applies."""
     scan_rows_max: int = 10_000
     """Maximum number of database rows that one read examines."""
     snapshot_bytes_per_s: int | None = None
@@ -288,7 +288,8 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """Replaces `horizon_s` while a disk is nearly full. Uploads then renew their chunks 4 times within this period."""
     upload_abandoned_s: float = 604800.0
     lifecycle_day_s: float = 86400.0
-    """Length of a day in lifecycle rules and archive restores, for tests; at least 0.1 s. Locks use real days."""
+    """Length of a day in lifecycle rules and archive restores, for tests; at least 0.1 s. Locks, and rules with a
+    date, use real days."""
     feed_retention_s: float = 604800.0
     """How long a change feed keeps changes that all its targets have received."""
     late_acks_s: float = 0.2

@@ -101,6 +101,8 @@ def alias(name: str, point: str, cluster: SelectedCluster, as_json: bool) -> Non
 
     \b
     trilith ls "$(trilith bucket alias photos '2h ago')"
+
+    An alias also works in a host name and in a presigned URL.
     """
     with cluster.client() as client:
         query = {"at": resolve_snapshot_or_time(client, name, point)}

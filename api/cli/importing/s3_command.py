@@ -95,8 +95,8 @@ def s3(
     variables configure the connection to the source. The import connects to this cluster directly.
 
     Versions keep their ids and dates, and cause no events, if your key here is the root key or has
-    trilith:ImportVersions. Each copy is verified against its ETag. If that is impossible, as with SSE-KMS, the object
-    is read twice, which detects only corruption in transit.
+    trilith:ImportVersions. Links with a version id then keep working. Each copy is verified against its ETag. If that
+    is impossible, as with SSE-KMS, the object is read twice, which detects only corruption in transit.
 
     Exit code 8: an object, a setting, a lock, an ACL or an encryption was not copied, or the source's listing may be
     incomplete. Settings that the key may not read are only listed. With --plan, 8 means that the data does not fit.

@@ -154,6 +154,9 @@ def clone(
     """Create the bucket NEW with the objects of bucket NAME, without copying their data.
 
     You own the new bucket, which is private and writable. Later changes to either bucket do not affect the other.
+
+    The clone inherits the redundancy and the default encryption of NAME, but no old versions, policies, ACLs, locks or
+    rules. Quotas count it in full.
     """
     with cluster.client() as client:
         order = CloneOrder(new, None if point is None else resolve_snapshot_or_time(client, name, point), prefix)

@@ -63,7 +63,10 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @dir_option("the cluster")
 def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
     """Issue a new certificate from the cluster's own CA, valid for the current names and for each additional NAME or
-    address."""
+    address.
+
+    After --new-ca, open connections keep working, so a client that lacks the new CA may fail only much later.
+    """
     config = load_cluster_config(directory)
     sharing, folder = ChangePublisher(config), _ensure_tls_folder(config)
     is_own = public.has_own_client_facing_ca(folder)

@@ -5,8 +5,9 @@ such as `aws:SourceIp` work as in any other policy. The policies are read again 
 metadata reads and commits confirm that the decision is still valid (`api.core.access.authorization_state`). The root
 key needs no query, so it works without a quorum.
 
-An Allow grants these actions only with the prefix `trilith:`, and never through `*` or `NotAction`. A Deny of `*` does
-deny them. They give no access to buckets.
+An Allow grants these actions only with the prefix `trilith:`, and never through `*` or `NotAction`. The same holds
+for a permissions boundary and for the policy of a key. A Deny of `*` does deny them, so whoever can remove such a Deny
+restores the administrator's permissions. The actions give no access to buckets.
 """
 
 from api.core.access.call import Call

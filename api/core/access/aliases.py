@@ -1,8 +1,8 @@
 """Authorization support for aliases, which are read-only buckets that show a bucket's snapshots and history.
 
 A request to an alias is authorized like the same request to its bucket, by the current rules. It additionally needs
-`READ_SNAPSHOTS`. An alias shows the objects of its snapshot, but the bucket's current settings, and no
-multipart uploads.
+`READ_SNAPSHOTS`, because a snapshot can contain objects that were deleted on purpose. An alias shows the objects of its
+snapshot, but the bucket's current settings, and no multipart uploads.
 
 An alias is not in the list of buckets. Once its snapshot is removed or its time has left the history, requests get
 NoSuchBucket, and a running download either completes with the right bytes or fails.

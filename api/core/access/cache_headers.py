@@ -10,6 +10,8 @@ the time. Only then does every client get the same response. Sources: RFC 9111; 
 * A 304 or a 206 has the same validators and lifetime as the whole object, so a cache never combines two versions.
 * To let a CDN store the response to a presigned URL, its signer adds `response-cache-control`. The CDN may then serve
   the response until that lifetime is over, even after the URL has expired.
+* A cache gets a changed default of the bucket at its next revalidation.
+* Every object has a strong `ETag` and a `Last-Modified` header.
 """
 
 from collections.abc import Mapping

@@ -5,7 +5,8 @@ snapshot or a history, changing how its existing objects are stored also needs t
 
 Encrypting existing objects leaves the encrypted versions under their keys. It includes an upload that began
 unencrypted, once that is complete. The MD5 and the checksums of a version that was uploaded in plain stay readable even
-under a KMS key, as they do after UpdateObjectEncryption.
+under a KMS key, as they do after UpdateObjectEncryption. Copies that shared their data each need their own space
+afterwards.
 """
 
 from collections.abc import Callable

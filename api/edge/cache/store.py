@@ -3,6 +3,8 @@
 The index is kept only in memory, and is rebuilt from the files at startup. Each chunk counts towards the size limit
 with its header and with full blocks, so even tiny chunks cannot make the index large. The file of an evicted chunk is
 deleted only when its last user releases it.
+
+The index is the only part of an edge's memory that grows with the cache.
 """
 
 import errno

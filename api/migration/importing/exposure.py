@@ -2,6 +2,9 @@
 
 The source's policy alone does not prove that an object is public there. The source may interpret the policy
 differently, or block public access for the entire account. So a request without a key must confirm it.
+
+Only the source's policy counts. If the source publishes its objects through their ACLs or a website, copying them into
+a public bucket needs `--allow-public`.
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,8 @@
 """The edge token: a single string with everything that an edge needs to reach the origin. Does no I/O.
 
 The cluster stores only a hash of the secret. The secret is random, so a fast hash is enough.
+
+The token lets its holder state any client's address and use of TLS. It grants no other access.
 """
 
 import base64

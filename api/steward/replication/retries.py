@@ -1,4 +1,7 @@
-"""Decides when a version that failed to replicate is retried. Does no I/O."""
+"""Decides when a version that failed to replicate is retried. Does no I/O.
+
+A failed version is retried until it succeeds or is deleted, and the later versions of its key wait for it.
+"""
 
 import math
 from dataclasses import dataclass

@@ -94,7 +94,7 @@ class BatchPlanner:
 
     async def authorize_rename_prefixes(self, scope: JobScope, acting: CallWithContext) -> None:
         """Check that the caller may change every key under both prefixes of a rename, because the rename blocks other
-        writers there. Raises Refused otherwise."""
+        writers there. Raises Refused if a policy denies any part of them, even an empty one, or depends on tags."""
         await self._authorize_all_keys_under_prefix(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
         await self._authorize_all_keys_under_prefix(
             ("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting

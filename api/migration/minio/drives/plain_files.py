@@ -1,5 +1,9 @@
 """Reads keys in MinIO's layout `fs`, in which each object is an ordinary file, with optional metadata in an
-`fs.json`."""
+`fs.json`.
+
+A file that does not match the ETag in its `fs.json` is reported, and not copied. Its owner can check it, and then
+upload it with `trilith put`.
+"""
 
 import mimetypes
 import stat

@@ -52,4 +52,8 @@ docs/reference/minio.md lists what differs from MinIO even in this mode. These a
 * A listing encodes a space as `%20`, which every client decodes.
 * The ARN of a KMS key has Amazon's form, which policies use.
 * An event calls the root key `root`, which stays the same when the root user is renamed.
+* `REDUCED_REDUNDANCY` is stored as `STANDARD`, which only adds protection.
+* An object from a snowball upload gets the content type of its extension, however long its name is.
+* There is no site replication, so that only one site changes users and settings.
+* Events go to no database, MQTT or NSQ. A webhook can forward them there.
 """

@@ -1,6 +1,9 @@
 """Handles RenameObject, which atomically changes an object's key within its bucket. S3 supports it only for directory
 buckets.
 
+The object keeps its ETag, checksums, metadata, tags, owner, ACL, storage class and encryption. In a versioned bucket,
+both the old and the new version count against quotas.
+
 Source: S3 API reference, 'RenameObject'. The examples there specify the source both as `BUCKET/KEY` and as `KEY`.
 So a key that itself starts with `BUCKET/` must be given in the first form.
 """
