@@ -41,7 +41,7 @@ def iam(
 ) -> None:
     """Create the users, groups and policies in FILE, an export from `mc admin cluster iam export`.
 
-    The command needs the root key. Access keys and secret keys stay the same.
+    The command needs the root key and the operator port. Access keys and secret keys stay the same.
 
     The file does not identify MinIO's root user, so set MINIO_ROOT_USER to import that user's additional keys. The file
     also does not show whether MinIO uses LDAP, in which case MinIO rejects its built-in users. Set

@@ -82,10 +82,11 @@ def minio(
     If TRILITH_TAKEOVER is set or no cluster is running, --plan shows how `trilith server` would take over the folders:
     by copying the data, or by moving it with TRILITH_TAKEOVER=move.
 
-    The import needs this cluster's root key. It lists the settings from `mc admin config`, but does not apply them.
-    Objects that need KES or a remote tier, that are symbolic links, or whose format is older than July 2020 need
-    `trilith import s3`. That is also much faster for objects that MinIO has compressed or has written with --no-compat.
-    --plan reads no content, so the import may find more damage.
+    The import needs this cluster's root key and its operator port, which s3.public_operator opens to other machines. It
+    lists the settings from `mc admin config`, but does not apply them. Objects that need KES or a remote tier, that are
+    symbolic links, or whose format is older than July 2020 need `trilith import s3`. That is also much faster for
+    objects that MinIO has compressed or has written with --no-compat. --plan reads no content, so the import may find
+    more damage.
 
     Exit code 8: an object, a setting, a user or a key was not copied, or MinIO has changed its data meanwhile.
     """

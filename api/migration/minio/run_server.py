@@ -3,6 +3,10 @@
 Each folder contains one disk, the configuration and the keys. `cluster.planner` decides which folders store objects
 and metadata. A folder that is added at a later start is taken into use while the server runs
 (`api.host.admin.reshape`).
+
+A MinIO on several hosts cannot be taken over, because each of its hosts has only shards of the objects. The server does
+not watch its folders, so a new subfolder becomes a bucket only at the next start. Without `--console-address`, the
+console listens on loopback, so that no port is exposed unless the owner asks for it.
 """
 
 import os

@@ -12,6 +12,10 @@ otherwise be root in effect. `${ldap:username}` has the directory's spelling, so
 Deny.
 
 `admin:*` together with `s3:*` makes a user an administrator.
+
+A bucket policy applies to all requests, so that a Deny in it takes effect, and its `s3:GetObject` does not cover old
+versions, so that replaced content stays private. Listening for events, forced deletes and deleting CORS rules need no
+action of their own, because they allow nothing beyond the S3 action.
 """
 
 import json

@@ -7,7 +7,8 @@ such bucket.
 
 The body is read and decrypted only after the signature has been verified.
 
-`mc` shows no error text for `admin cluster bucket export`, which gets 501 like every unsupported call.
+Calls that are specific to MinIO's design, such as healing and its remote targets, get 501 with the matching `trilith`
+command. `mc` does not show that text for `admin cluster bucket export`.
 """
 
 import re

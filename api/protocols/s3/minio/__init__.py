@@ -56,4 +56,7 @@ docs/reference/minio.md lists what differs from MinIO even in this mode. These a
 * An object from a snowball upload gets the content type of its extension, however long its name is.
 * There is no site replication, so that only one site changes users and settings.
 * Events go to no database, MQTT or NSQ. A webhook can forward them there.
+* A listener follows one bucket, because each bucket has its own change feed.
+* A copy of an object with tags needs the tagging permissions, because policies may depend on tags.
+* Invalid requests get the error codes of Amazon S3, which the SDKs recognize.
 """
