@@ -4,6 +4,11 @@ Two rules apply to each such resource:
 * A caller gets more only while it holds less than `HELD_PER_FREE` times the free amount. Part of the resource therefore
   stays free for others, however long a caller keeps its share (the "dynamic threshold" of packet switches).
 * Among the waiting callers, the one that holds the least is served first.
+
+A **caller** is a user with all its keys and sessions, or one person who has signed in through an identity provider.
+Anonymous requests, failed authentications, upload forms and IAM calls count for the client's address. A connection
+beyond a caller's share gets SlowDown, and is closed. A waiting request gets SlowDown if its queue does not move for 5
+seconds (20 with little memory), or after 40 seconds in all.
 """
 
 from collections import OrderedDict

@@ -158,7 +158,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     rpc_send_queue_bytes_max: int = 32 * MIB
     """Size of the send queue of one connection."""
     rpc_connections_max: int = 1024
-    """Connections per node."""
+    """Connections per node. Each API process and steward keeps one to every disk, and opens another for each large
+    transfer, so raise this for more than about 300 of them."""
 
     # Limits of the metadata members
     command_bytes_max: int = MIB
@@ -280,10 +281,11 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     trash_s: float = 86400.0
     """How long a deleted chunk stays in its disk's trash, plus up to an hour; 0 turns the trash off."""
     compacted_pack_s: float = 86400.0
-    """How long the old file of a compacted pack is kept, plus up to an hour; the time you have to copy a running
-    disk."""
+    """How long the old file of a compacted pack is kept, plus up to an hour; the time you have to copy a running disk.
+    A nearly full disk deletes such files sooner."""
     horizon_s: float = 3600.0
-    """Grace period before an unused chunk is deleted, so that reads can finish and uploads can reuse the chunk."""
+    """Grace period before an unused chunk is deleted, so that reads can finish and uploads can reuse the chunk. A
+    download that takes longer after the deletion of its object fails."""
     horizon_full_s: float = 180.0
     """Replaces `horizon_s` while a disk is nearly full. Uploads then renew their chunks 4 times within this period."""
     upload_abandoned_s: float = 604800.0

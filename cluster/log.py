@@ -2,6 +2,8 @@
 
 JSON escapes control characters, so no value can forge a log line. Callers never log secrets; as a second defence,
 values whose names suggest a secret are redacted. Logging never fails: on a full disk, lines are lost.
+
+Each line has the fields `time`, `level`, `part`, `event`, `role` and `node`.
 """
 
 import io

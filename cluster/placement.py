@@ -9,6 +9,9 @@ Ranking computes one hash for each disk, so a PUT needs more CPU time in a clust
 
 Sources: Thaler and Ravishankar, "Using name-based mappings to increase hit rates" (1998); Schindelhauer and Schomaker,
 "Weighted distributed hash tables" (2005) for the logarithmic method.
+
+A rebalance ranks the disks for every chunk. With 300 disks, that takes the stewards about ten CPU minutes per million
+chunks, so it starts slowly. The repair of a lost disk does not wait for it.
 """
 
 import struct

@@ -75,6 +75,18 @@ def add(name: str, urls: tuple[str, ...], bandwidth: int, cluster: SelectedClust
     """Register a standby, and print its token.
 
     The token works once. Whoever uses it gets all data and all keys of this cluster.
+
+    A standby needs as much raw space as this cluster's objects, or less if it has too few drives for their copies. This
+    cluster needs space for a copy of its metadata while the standby makes its first copy, and can have eight standbys.
+    It keeps the changes for an absent standby for up to two days, unless a drive is nearly full. After that, the
+    standby copies the metadata again, and reuses its chunks.
+
+    Until its promotion, a standby has its own root key and settings. It fails the readiness checks, so that a load
+    balancer sends it no clients; its container can use /minio/health/status. Add and replace its drives as on any
+    server.
+
+    Remove the standby and add it again if this cluster's address changes, if the standby loses its metadata drive, or
+    to give up one of its drives.
     """
     response = cluster.operator().send_json("POST", "/standbys", NewStandby(name, urls, bandwidth), idempotent=False)
     added = decode(response, StandbyAdded)
@@ -98,7 +110,22 @@ def add(name: str, urls: tuple[str, ...], bandwidth: int, cluster: SelectedClust
 @click.command("list")
 @uses_operator_port
 def show(cluster: SelectedCluster, as_json: bool) -> None:
-    """List the standbys, with their lag."""
+    """List the standbys, with their lag.
+
+    The lag in seconds is the age of the standby's state. The lag in bytes covers only the changes that it knows of, so
+    it does not grow without contact. The states are:
+
+    \b
+    current     the lag is below a minute
+    behind      the lag is a minute or more
+    new         the token has not been used
+    connecting  one of the sites has just started
+    copying     the standby is making a complete copy
+    silent      the sites have had no contact for 30 seconds
+    failing     it has an error or damaged data, or its primary is fenced
+    incomplete  the primary has lost chunks that the standby lacks too
+    promoted    it has fenced this site, in order to replace it
+    """
     found = decode(cluster.operator().call("GET", "/standbys"), StandbyList)
     if as_json:
         print_json(found)
@@ -167,6 +194,9 @@ def skip(yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
 
     After a start, a primary waits for a call from each standby, because one of them may have replaced it. This command
     ends that wait until the next start. The standbys stay registered.
+
+    A rolling restart causes no wait. systemd and `trilith up --detach` count a waiting primary as started, so let a
+    script wait for /minio/health/ready.
     """
     operator = cluster.operator()
     facts = decode(operator.call("GET", "/status"), StatusFacts)
@@ -193,6 +223,12 @@ def promote(force: bool, plan: bool, yes: bool, directory: str | None, as_json: 
 
     Use --force only if the primary is lost. The changes that have not arrived are then lost too, and an old primary
     that still runs serves until this site can reach it.
+
+    A primary that cannot write cannot be fenced. Stop it once the standby is current, and use --force.
+
+    The server keeps its command line, its own certificate, and its MINIO_ variables, which override the primary's
+    settings. Buckets and storage classes that need more drives than it has get its default redundancy, but objects that
+    are already in a class keep their scheme. Other standbys need a new token from this site, and --discard-newer.
     """
     config = load_cluster_config(directory)
     home, record = config.home, read_standby_record(config.base)
@@ -354,8 +390,8 @@ def lost(plan: bool, yes: bool, directory: str | None, as_json: bool) -> None:
 def drill(directory: str | None, as_json: bool) -> None:
     """Test a promotion on a copy of this standby's metadata.
 
-    The drill verifies the metadata, and looks up every chunk on the disks. It then promotes the copy, and reads from
-    and writes to each bucket. The standby keeps following. The exit code is 8 if anything fails.
+    The drill verifies the metadata, and looks up every chunk on the disks. It then promotes the copy, reads the first
+    MiB of 20 objects in each bucket, and writes one. The standby keeps following. The exit code is 8 if anything fails.
 
     The copy needs free space, and the standby applies no changes while the copy is being made.
     """

@@ -3,6 +3,9 @@
 A sleeping cluster postpones this work until midnight (`cluster.idle`), which a server that is off at night never
 reaches. And a new steward has no old samples of the revision, so its horizon would take `timings.horizon_s` to move.
 The metadata therefore stores the date of the last round.
+
+Lifecycle rules and the scrub also make up for their work within minutes of a start. The trash follows after ten
+minutes, and the search for orphans once the horizon has passed the start.
 """
 
 import math

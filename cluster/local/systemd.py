@@ -1,4 +1,7 @@
-"""Runs a host's processes as a systemd service: the unit, and the messages of a service of the type `notify`."""
+"""Runs a host's processes as a systemd service: the unit, and the messages of a service of the type `notify`.
+
+`systemctl start` returns once this host serves requests, or waits only for other hosts.
+"""
 
 import os
 import re

@@ -13,6 +13,8 @@ Rules:
 * While the file is corrupt, only such local processes are trusted.
 * After its start, a process serves another host only once a third host has compared registries with it. The exception
   is a host with which it can form a quorum: refusing that host would stop a cluster that has merely lost one host.
+
+If a wrong copy keeps a host cut off, the operator copies `tls/register` to it from another host.
 """
 
 import ipaddress

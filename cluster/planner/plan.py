@@ -367,7 +367,11 @@ def _plan_with_option(server: Server, option: _Option, which: _Conversion) -> Pl
 
 
 def _member_folders(server: Server, option: _Option) -> list[str]:
-    """Return the folder of each member. A member moves only to reach an SSD, or a drive of its own."""
+    """Return the folder of each member. A member moves only to reach an SSD, or a drive of its own.
+
+    Beside one SSD, a single hard drive gets two of the three members. If that drive hangs, writes fail, and reads may
+    too.
+    """
     able = [one for one in server.drives if one.members or (one.works and has_space_for_member(server, one))]
     able = able or [one for one in server.drives if one.works]
     current = [one.folder for one in server.drives for _ in range(one.members)]

@@ -2,6 +2,9 @@
 
 The id of a request's root span is the request id, which every process has. A request with a `traceparent` header joins
 that trace (W3C Trace Context). For any other request, the trace id is the request id repeated twice.
+
+A request that joins a trace is sampled if its caller has sampled it. A span counts as an error only for a 5xx response
+or a failure inside the cluster, but `trilith.error_code` is also set for a 4xx response.
 """
 
 import atexit

@@ -45,7 +45,8 @@ class PeerAuthorizer:
         return slot
 
     def is_operator(self, peer: Peer) -> bool:
-        """Return whether the peer may call operator methods, such as changing members or copying the database."""
+        """Return whether the peer may call operator methods, such as changing members or copying the database.
+        Only members, stewards and the commands of this host may."""
         if isinstance(peer.address, UnixAddress) and peer.name == OPERATOR_NAME:
             return True
         return self.member_slot(peer) is not None or peer.role == STEWARD

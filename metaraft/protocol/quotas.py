@@ -7,6 +7,9 @@ nothing always passes, even if the usage is above a lowered quota.
 
 From level 4 on, a version that a restore adds under a quota is a **twin** of its source version, and of that source's
 twins. Twins share their content, so they count only once as long as any of them exists.
+
+Parts count as soon as they are stored, so completing an upload never exceeds a quota of bytes, but overwriting an
+object with an upload needs quota for both. The error tells the usage of an account only to that account.
 """
 
 from typing import Literal

@@ -8,6 +8,10 @@
 A repair needs free space for a second database, and the next start finishes an interrupted one. The result is known to
 be complete if the end of the journal is intact, or if it reaches the last index that a clean stop has recorded. The log
 and the status report the cause, the sources and whether it is complete.
+
+A copy that is made file by file relies on the log to make its database consistent. If more than the log's tail
+(`limits.journal_tail_bytes`) was written meanwhile, the copy may lack the last second before it began, and the status
+shows up to which time it is complete.
 """
 
 import shutil

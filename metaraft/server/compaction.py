@@ -8,7 +8,9 @@
 * The rename would abort other copies of the database that are in progress, so it waits for them.
 * A failure before the rename only wastes the copy.
 
-No command forces a compaction, because new metadata fills the free pages before the file grows.
+A compaction is due once the free pages exceed both half of the file and `limits.preallocate_bytes`. It needs free
+space of 1.25 times the used pages. No command forces a compaction, because new metadata fills the free pages before the
+file grows.
 """
 
 import shutil

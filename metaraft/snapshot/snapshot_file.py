@@ -1,4 +1,8 @@
-"""Describes, writes and verifies a snapshot file, which holds a member's database as of one log entry."""
+"""Describes, writes and verifies a snapshot file, which holds a member's database as of one log entry.
+
+A snapshot is about a third smaller than the used pages of its database, because its own pages are full. It grows again
+as new rows arrive.
+"""
 
 import contextlib
 import os

@@ -92,6 +92,18 @@ def check(
     Exit codes: 0 no differences; 3 no such bucket;
     5 no differences, but a daemon did not respond, or something else could not be compared;
     8 differences, or corrupt replicas without --repair.
+
+    The check finds missing replicas, replicas that share a host or a drive, failed disks, old files that the metadata
+    does not list, and wrong counters and records. It lists the affected objects, where `version null` means an object
+    that was stored without versioning. Writes during the check cause no false reports.
+
+    It needs space for a copy of the metadata in the cluster folder, or else in TMPDIR. While clients are waiting,
+    --read uses only a quarter of each disk's time. An interrupted check resumes if you repeat the command on the same
+    host within a day. --repair also uses the intact blocks of corrupt replicas, but leaves the replicas of a disk that
+    is down.
+
+    If a chunk has inconsistent fragments, a host probably had faulty memory. Download the object while all disks are
+    up, and upload it to a bucket with another scheme.
     """
     if latest:
         if read is not None or repair or delete_lost or restart or as_json:

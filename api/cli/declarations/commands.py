@@ -98,6 +98,10 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
 
     A group, role or policy of another account is named "ACCOUNT/NAME". A target gets no test event, and a signing
     secret that the cluster generates is not printed.
+
+    `trilith up --apply` and `server --apply` apply the file before they are ready, and exit if it is refused. With
+    `autojoin`, each host applies it once all hosts have joined, and retries every 30 seconds. Programs can send the
+    same tables as JSON to POST /declaration on the operator port, with literal secrets.
     """
     apply_declaration_file(file, lambda: find_operator_port_settings(*cluster), plan=plan, as_json=as_json)
 
@@ -114,7 +118,12 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
 def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the buckets, users, keys and targets as a file for `trilith apply`.
 
-    The file contains no secrets and no objects. The command needs the root key.
+    The file contains no secrets, objects, storage classes, KMS keys, edges, instance profiles or settings of hosts. The
+    command needs the root key.
+
+    Another cluster that applies the file follows no later change, so remove a user at both. Its buckets get its own
+    default number of copies. If this cluster replicates to it, first delete those rules and their targets from the
+    file.
 
     \b
     trilith export > site.toml

@@ -105,6 +105,12 @@ def replace(
     First mount the new drive at the folder of NAME. If you mount a previously used disk there instead, this command
     puts that disk back into service with all its chunks. A new disk keeps the weight, the zone and the capacity of the
     old one.
+
+    Run `trilith process stop NAME` before you unmount the old drive, because a failed disk keeps serving what it can
+    read. If the old disk is an ordinary folder, rename it, and create an empty one in its place.
+
+    The command checks that other disks have each chunk, but does not read those replicas, which would delay the repair
+    by hours. So keep the old drive until the status is ok.
     """
     if cancel and (disk_id or lose_chunks):
         raise click.UsageError("--cancel cannot be combined with --disk-id or --lose-chunks")

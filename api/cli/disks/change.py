@@ -68,6 +68,9 @@ def change(
 
     After a change of weight or zone, the steward rebalances the replicas. The new values are stored in the cluster and
     override cluster.toml. A disk that has reached its capacity keeps its chunks, but accepts no new ones.
+
+    The capacity includes the disk's trash and reserve. To move data off a disk that is above its capacity, lower its
+    weight. `trilith server` sets the weights again at each change of its layout.
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
@@ -125,6 +128,10 @@ def remove(
     A disk of `trilith server` needs no drain, and NAME may also be its folder, such as /mnt/d4 or ./d4. The server
     moves the data and the metadata to its other folders, adjusts the redundancy of its buckets to the remaining
     folders, and releases the folder.
+
+    A server continues the removal after an interruption or a restart. It asks for confirmation if fewer than three
+    working drives would remain, and uses the folder again only once it is empty. In any other cluster,
+    `trilith disk add FOLDER --name NAME` brings a removed disk back with its chunks.
     """
     printer.warning_prefix = "at risk"
     is_local_disk = "/" not in name and not find_remote_operator_settings(*cluster)

@@ -57,6 +57,10 @@ def add(
     The disks of the class stop accepting STANDARD data, and the steward moves their existing data to other disks. You
     cannot change the class's replicas or erasure coding later. Data that does not fit on the other disks stays where it
     is.
+
+    --archive cannot change either; add another class, and move the objects. STANDARD must keep enough disks for its
+    buckets. A new disk belongs to STANDARD, and a replacement to the class of the old disk. Objects that are stored in
+    the metadata stay there in every class. An import keeps the class of an object if the cluster has that class.
     """
     scheme: Scheme = Replicated(copies or load_cluster_config(directory).copies)
     if coded is not None:
@@ -86,7 +90,10 @@ def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
 @_class_name_argument
 @dir_option()
 def remove(name: str, directory: str | None) -> None:
-    """Remove the storage class NAME, which no object and no lifecycle rule may use. Its disks return to STANDARD."""
+    """Remove the storage class NAME, which no object and no lifecycle rule may use. Its disks return to STANDARD.
+
+    Unfinished uploads count as objects, and so do versions that only a snapshot or a history has.
+    """
 
     async def act(admin: Admin) -> None:
         await check_no_rule_uses_class(admin.meta, name)
@@ -99,7 +106,12 @@ def remove(name: str, directory: str | None) -> None:
 @main.command("list")
 @uses_operator_port
 def show(cluster: SelectedCluster, as_json: bool) -> None:
-    """List the storage classes with their disks and space."""
+    """List the storage classes with their disks and space.
+
+    `content` includes the versions that are still being moved to the class. `used` is the used space of the entire file
+    systems of its disks. `may be lost` is what the class survives without stopping, once all data has moved. For
+    STANDARD, `scheme` and `usable` are those of new buckets.
+    """
     classes = decode(cluster.operator().call("GET", "/status"), StatusFacts).classes
     if not classes:
         raise Unavailable("NoQuorum", "the cluster reports no classes, because it has no quorum")

@@ -19,6 +19,15 @@ def layout(improves: bool, cancel: bool, directory: str | None, printer: Printer
 
     If the drives allow more protection, more space or faster metadata, the command also shows that layout, and the
     steps that lead to it. Without --improve, it changes nothing.
+
+    The usable space is for objects of 1 MiB or more, and excludes the reserves and other programs' files. Without
+    --improve, a server keeps its layout until its drives change, even if a new version would choose another.
+
+    The server keeps your own choices when its drives change, and in its backups. These are the scheme of a bucket, the
+    settings `copies` and `coded`, and the lowest parity, which comes from MINIO_STORAGE_CLASS_STANDARD=EC:N or from
+    MinIO's data. A scheme takes precedence over that parity, which is at most half of the drives. With coded=auto, the
+    server prefers erasure coding to copies. After `trilith settings remove coded copies`, it chooses the scheme again
+    at its next change of layout.
     """
     if improves and cancel:
         raise click.UsageError("give either --improve or --cancel")

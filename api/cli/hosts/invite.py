@@ -69,6 +69,10 @@ def invite(
 
     When a single machine grows without --public-url, each new host serves only the clients that run on it. An upload
     that began before the third host joined may fail with 503, and S3 clients retry it.
+
+    A first host with a single disk refuses large writes until the second host has joined, because a write needs two
+    disks. If an erasure coding or a storage class needs more disks than the new hosts have, its data survives the loss
+    of the first host only once you have added them.
     """
     access, config = pop_public_access_options(public), load_cluster_config(directory)
     secret_file = readable_input_path(secret_file)

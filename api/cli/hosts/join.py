@@ -69,6 +69,9 @@ def join(
 
     If the command is interrupted, run it again. Give - as TOKEN to read the token from standard input, which hides it
     from other users of this host.
+
+    The host gets the cluster's keys, settings and certificate. It starts its disks, an API process, a steward and at
+    most one member in the background. Hosts behind NAT need a manual setup instead.
     """
     require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
@@ -128,6 +131,10 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
 
     Run this command on all hosts, with the same list of hosts and the same secret. If all hosts are empty, they create
     a new cluster. A host that is added to the list, or that has lost its folder, joins automatically.
+
+    In a file of hosts, commas or white space separate the names, and # starts a comment. A host is degraded until all
+    hosts of its own list have joined. A removed host cannot join again until you run
+    `trilith host add --secret-file FILE`. It still has the secret, so replace that on the other hosts.
     """
     require_linux()
     read_hosts(hosts)  # rejects an invalid host list or secret before any process starts

@@ -27,6 +27,10 @@ def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes:
     """Remove HOST from the cluster: move its data and its member to the other hosts, and revoke its keys.
 
     Run this on any host. The command waits until the data has been moved. If it is interrupted, run it again.
+
+    HOST may be running or lost, or may not have finished joining. If it has no disk and no member, give the name of its
+    first API process, such as api-4. Its member moves to a host that has none, or else is removed. To undo an
+    interrupted removal, run `trilith disk drain NAME --cancel` for each disk that the host still has.
     """
     config = load_cluster_config(directory)
     planned = run_with_cluster(config, partial(plan_removal_of_host, config, host))

@@ -122,7 +122,8 @@ apply_option = click.option(
 copies_option = click.option(
     "--copies",
     type=click.IntRange(1, 5),
-    help="Number of replicas of each object in a new cluster (default 3, or the number of disks if there are fewer).",
+    help="Number of replicas of each object in a new cluster (default 3, or the number of disks if there are fewer; "
+    "`trilith server` chooses replicas or erasure coding by its drives).",
 )
 
 apis_option = click.option(
@@ -130,7 +131,7 @@ apis_option = click.option(
     type=click.IntRange(1, HOST_APIS_MAX),
     help=(
         "Number of API processes on this host, which share the ports (default: one per two cores; "
-        "`trilith server` scales with the load)."
+        "`trilith server` scales with the load). Later starts keep the number."
     ),
 )
 

@@ -23,7 +23,16 @@ from cluster.config import CHUNK_DAEMON, role_of
     help="Replace an existing key and certificate. The running process uses the new ones for new connections.",
 )
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
-    """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
+    """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key.
+
+    To add a host that only stores data, run this command with --new in the cluster. On the new host, create a folder
+    with mode 0700, copy cluster.toml and tls/ca.pem into it, and move tls/NAME.pem and tls/NAME.key there. Then run
+    `trilith disk add --name NAME --socket tcp:HOST:PORT --zone HOST` and `trilith up` on that host. Run the command
+    that `disk add` prints on another host, because a disk's key may not change the metadata.
+
+    Such a host lacks the CA's key, so renew its certificates on another host, and move the two files. To replace its
+    disk, run `trilith disk replace NAME` on another host, which prints the steps.
+    """
     config = load_cluster_config(directory)
     role = CHUNK_DAEMON if new else role_of(config.node_named(name))
     folder = config.path(config.identity.tls)
@@ -75,7 +84,12 @@ def start(name: str, directory: str | None) -> None:
 @_force_option
 @dir_option("the cluster")
 def restart(name: str, force: bool, directory: str | None) -> None:
-    """Restart the process NAME of this host with the currently installed version, and wait until it is ready."""
+    """Restart the process NAME of this host with the currently installed version, and wait until it is ready.
+
+    On one machine, this avoids most of the downtime of an upgrade. Install the new version while the old one runs, and
+    restart the processes one by one, members first. After each member, wait until `trilith member list` no longer says
+    `lacks`. The supervisor keeps the old version until the next `trilith down`.
+    """
     config = require_node_on_this_host(load_cluster_config(directory), name)
     stop_process(config, name, force=force)
     start_process(config, name, Printer())

@@ -64,6 +64,13 @@ def status(
     \b
     Exit codes: 0 all chunks have their replicas; 5 no response;
     8 chunks have too few reachable replicas, or the cluster accepts no writes.
+
+    The line `layout` says which failures the cluster survives while it is ok. It counts partitions, logical volumes and
+    a RAID array as one drive, and assumes that a ZFS pool or a network share may be on any other drive of the machine.
+
+    A process that hangs or is unreachable appears after 10 seconds. In a large cluster, a count of chunks says
+    `at least` or `may` until all chunks were scanned. The line `growth` appears after six hours, and includes what
+    other programs store on the drives.
     """
     if directory is not None and dir_option not in (None, directory):
         raise click.UsageError("DIRECTORY and --dir specify two clusters; give only one of them")

@@ -68,6 +68,9 @@ def init(directory: str | None, **options: Any) -> None:
 
     With --address, this host becomes the first of several; see `trilith host add`. Only clients on this host can
     connect, unless you give --public-url.
+
+    If --public-url is on localhost, both ports serve only HTTPS, and stay closed to other machines. In a container,
+    also give --s3-listen 0.0.0.0 then, so that a published port reaches Trilith.
     """
     folder = cluster_directory(directory)
     made = create_cluster(start_as_owner(build_host_spec(folder, options)))
@@ -116,6 +119,9 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     Exit codes with --detach: 0 ready, or waiting only for other hosts;
     5 this host does not serve requests;
     8 it serves requests, but something is missing.
+
+    To swap the addresses of two hosts, move one to a spare address first. Hosts know each other by their keys, so a
+    wrong --peer is harmless. An edge that no longer reaches any host needs a new token.
     """
     folder = cluster_directory(directory)
     spec = start_as_owner(build_host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)

@@ -75,6 +75,14 @@ def save(
     https://BUCKET.HOST/BUCKET. The size of a run can include objects that were deleted just before it, which a restore
     does not bring back.
 
+    The cluster folder needs space for a copy of the metadata, and a member's drive 1.25 times that. Objects that are
+    deleted during a run keep their space until its end. An interrupted run continues where it stopped. A scheduled
+    backup to a folder runs on any host that finds the earlier runs there. A failed one is retried after a minute, and
+    then less often, up to once an hour.
+
+    In a bucket with object lock, old runs stay until their retention ends. A bucket lock of R2 or a retention policy of
+    Google works too, but protects each file only from the day of its upload.
+
     Exit code 8: the backup was saved, but it has no password, or objects that the cluster has lost are missing from it,
     or old runs could not be removed, or files could not be locked.
     """

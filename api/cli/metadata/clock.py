@@ -29,10 +29,11 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
 
     Schedules, scrubs, garbage collection and expiring keys always count a downtime. The time since a restored backup is
     a downtime too. Objects that were written under a wrong clock keep their dates, but lifecycle rules use their true
-    age. A host without a time daemon also needs --confirm after its clock was set back. On such a host, a retention for
-    which a client has set a date ends late by all downtime since the last confirmation. Without
-    clock.trust_synchronized, a time server that is ahead can shorten only a retention for which a client sets a date
-    meanwhile.
+    age, unless the calendar reaches such a date first. A default retention lasts for its entire period, and at least
+    until the date that it shows. A host without a time daemon also needs --confirm after its clock was set back. On
+    such a host, a retention for which a client has set a date ends late by all downtime since the last confirmation.
+    Without clock.trust_synchronized, a time server that is ahead can shorten only a retention for which a client sets a
+    date meanwhile.
     """
     config = load_cluster_config(directory)
     found = run_with_members(config, _refresh_and_read_clock)

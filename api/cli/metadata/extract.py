@@ -142,6 +142,11 @@ def get(
     --into, the objects are restored with their versions, version ids and dates. Newer files and objects are kept, and
     the command lists them.
 
+    A missing bucket gets its policy and object lock back only under its original name. A bucket without versioning gets
+    only the current versions, and one without object lock loses their locks. A default retention is not applied. A
+    restored version becomes the newest of its key, so an old version is skipped if the bucket has a later one. So is an
+    object that a lifecycle rule would expire within a day.
+
     Exit codes: 3 the run has no such key; 8 some objects failed, or none was restored because all differ from the
     existing ones.
     """

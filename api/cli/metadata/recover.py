@@ -106,6 +106,20 @@ def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
     \b
     Exit codes: 0 all disks and objects were recovered;
     8 some are missing, or a source is damaged.
+
+    The cluster folder needs free space for a copy of the metadata, and so does each new member. A write that got no
+    response may or may not be recovered. Until you resume, you can recover again from a newer source, with --from and
+    the old cluster's id. That loses what was written since the first recovery.
+
+    --from also decides if some drives come from a copy of the cluster, and no history has a majority. If a newer mirror
+    keeps the cluster from serving, but its drive has died, stop the cluster and delete drives.json in each member's
+    folder.
+
+    In a salvage, even an old --backup can fill gaps. Versions that may have been replaced are hidden behind a delete
+    marker. Those that may have been changed or deleted move to lost-found-BUCKET, which only root can read, with a
+    legal hold if the bucket has object lock. Buckets and users that may have lost a restriction get a policy that
+    denies everything, and a doubtful encryption key is disabled. A bucket whose name is lost is called unnamed-ID. If
+    the clock is lost, no retention ends until `trilith clock --confirm`.
     """
 
     def ask() -> None:

@@ -109,6 +109,13 @@ def restore(
     A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`. With
     --server, the command instead rolls the stopped server back to that file. It first shows what will be lost, and asks
     for confirmation.
+
+    If one host is too small, add --address and --hosts-first, let the other hosts join, and repeat the command. Storage
+    classes share all disks until you assign disks to them.
+
+    The restored cluster has a new id. It uses no version id twice, and its dates do not run backwards. Multipart
+    uploads can continue if their parts are on the disks. Readers of a change feed get status 410 for an earlier cursor,
+    and notification targets get a message about the gap.
     """
     if additional_folders and not server:
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")

@@ -79,7 +79,11 @@ def _schedule_row(one: ListedSchedule) -> tuple[str, ...]:
 @click.option("--forget", is_flag=True, help="Also remove DESTINATION from the status, even if it has no schedule.")
 @dir_option()
 def unschedule(destination: str, forget: bool, directory: str | None) -> None:
-    """Stop the scheduled backups to DESTINATION. Existing backups are kept, and a running backup continues."""
+    """Stop the scheduled backups to DESTINATION. Existing backups are kept, and a running backup continues.
+
+    Use --forget for a retired destination. Without a schedule, the status and the Prometheus rules report a backup that
+    is over eight days old.
+    """
     name = canonical_destination(destination)
     run_with_admin(
         load_cluster_config(directory), lambda admin: remove_schedule(admin, name, forget=forget), quiet=True

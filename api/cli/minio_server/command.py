@@ -65,7 +65,9 @@ class ServerCommand(click.Command):
     "--certs-dir",
     "-S",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
+    help="Serve HTTPS if this folder has public.crt and private.key, which may be symbolic links (default "
+    "~/.minio/certs). Each subfolder may have a pair for more host names, which needs no restart. The subfolder CAs "
+    "has private CAs to trust, for example for LDAP.",
 )
 @click.option("--config", "file", metavar="FILE", help="MinIO's YAML file with the folders and these options.")
 @click.option("--config-dir", "-C", hidden=True)
@@ -106,6 +108,13 @@ def server(as_json: bool, **given: Any) -> None:
 
     If the folders contain MinIO's data, the first start copies that data into FOLDER/.trilith, and clients get 503
     until the copy is done. MinIO's files are not changed.
+
+    The server prints its layout at each start. For an existing server, --plan shows what additional folders would
+    change, even while that server runs. For MinIO's folders, it shows the takeover.
+
+    Each start removes other users' access to the server's files, so run commands as its user or as root, and inside its
+    container. The server restores corrupt keys and settings from their other copies, and keeps the corrupt file as
+    NAME.damaged. Delete that file, because it may contain a key.
     """
     require_linux()
     if (preview := run_server(ServerArguments(**given))) is not None:

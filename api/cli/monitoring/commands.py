@@ -64,7 +64,11 @@ def dashboard() -> None:
 @metrics.command()
 @click.option("--docs", default="docs", show_default=True, help="URL or folder of the manual, for the runbook links.")
 def alerts(docs: str) -> None:
-    """Print the alert rules for Prometheus (YAML)."""
+    """Print the alert rules for Prometheus (YAML).
+
+    TrilithDegraded fires for any problem that has lasted 15 minutes. The other rules cover specific faults and trends,
+    and each summary says what to do.
+    """
     text = ALERTS.read_text(encoding="utf-8")
     click.echo(text.replace("runbook_url: docs/", f"runbook_url: {docs.rstrip('/')}/"), nl=False)
 

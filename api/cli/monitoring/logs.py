@@ -65,6 +65,10 @@ def logs(
 
     If the logs of a host are missing, a warning says so, and the exit code is 8. If no API process responds, the
     command prints the logs of this host.
+
+    Each process writes JSON lines to run/NAME.log. At 64 MiB, that file moves to NAME.log.1. Every request has a line,
+    except for successful health checks, status calls and metric scrapes. The journal of systemd and a container's log
+    get each kind of warning at most three times a minute.
     """
     wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests, audit=audit)
     missing: list[str] = []

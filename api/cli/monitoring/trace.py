@@ -53,6 +53,9 @@ def trace(seconds: float | None, cluster: SelectedCluster, as_json: bool, **filt
     Each line shows the time, the API process, the client, the user, the status, the duration, the total size of the
     request and response bodies, and the request. A warning is printed if requests are missing. With --json, each
     request is one line.
+
+    Requests never wait for a trace, so an API process omits those beyond 1,000 in a quarter of a second. Up to 16
+    traces can run at the same time.
     """
     query = {name: value for name, value in filters.items() if value is not None}
     is_complete, unreachable = True, set[str]()

@@ -46,7 +46,11 @@ def put_json(client: HttpClient, path: str, query: dict[str, str] | None = None,
 @uses_object_port
 def mb(bucket: str, plan: bool, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Create a bucket. The bucket is private unless you give --access. Options that you omit get the cluster's
-    defaults."""
+    defaults.
+
+    If the disks are too few for the setting `coded`, the command fails. With coded=auto, the bucket gets replicas
+    instead. The bucket `default` always starts with replicas.
+    """
     changes = BucketChanges(**options)
     if plan:
         with cluster.client() as client:
@@ -185,7 +189,11 @@ def _delete_bucket_contents(client: HttpClient, bucket: names.Name, locked: Skip
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
 def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
-    """Show the usage, quota, replicas or erasure coding, and access mode of bucket NAME."""
+    """Show the usage, quota, replicas or erasure coding, and access mode of bucket NAME.
+
+    The usage includes unfinished uploads, which `ls` and `du` do not show. The compressed size is that of one replica,
+    and includes every version and copy, but not what only snapshots keep.
+    """
     with cluster.client() as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
         found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
@@ -253,6 +261,19 @@ def set_bucket(name: str, plan: bool, cluster: SelectedCluster, as_json: bool, *
 
     --access public-read lets everybody read the bucket without a key, and authenticated-read lets every user read it.
     --access private fails if a public folder, another policy statement or an ACL keeps the bucket public.
+
+    A new scheme applies to new objects within seconds, and older objects are converted in the background. That writes
+    up to 8 MiB/s per disk, or 64 MiB/s on fewer than eight disks, unless limits.repair_bytes_per_s sets another total.
+    You can change it again before that has finished. The figures of --plan are extrapolated for millions of objects,
+    and count a shared chunk once for each copy. Changing the scheme or the compression needs
+    s3:PutReplicationConfiguration, and for the compression of encrypted objects also s3:PutEncryptionConfiguration.
+
+    A copy of an object is compressed only if its source is, unless the bucket has --compress --existing. Existing
+    objects with SSE-C cannot be rewritten. --encrypt --existing decompresses objects, unless the bucket has
+    --compress-encrypted.
+
+    --limit-bytes must be at least 64KiB. It counts uploads and downloads together, but not copies within the cluster,
+    replication or edges. A new transfer gets SlowDown if the running ones are 10 seconds behind.
     """
     changes = BucketChanges(**options)
     if plan and changes.sets_compression:

@@ -517,6 +517,10 @@ def stat(
 
     Only an administrator may use --chunks. The exit code is then 8 if a replica is corrupt or missing, and 5 if a
     replica could not be verified. It is 7 if a chunk has too few intact replicas to be read.
+
+    --chunks makes the disks read every replica, which takes about as long as a download. It needs trilith:RunChecks and
+    the permission to read the object, but no encryption key. A chunk begins at OFFSET in FILE on HOST, and small chunks
+    share a file. An erasure-coded chunk has a line for each fragment. A corrupt or missing replica is then repaired.
     """
     if chunks:
         with cluster.client() as client:

@@ -117,6 +117,14 @@ def add(
     The rule is refused if the bucket has default encryption or object lock, and TARGET lacks that feature. SSE-KMS
     objects are sent only if you are an administrator, and the key for TARGET must be allowed to use its encryption key.
     Versioning cannot be suspended while the bucket has rules.
+
+    Objects keep their keys, so give each bucket its own bucket at the target. Add a lifecycle rule there that aborts
+    unfinished uploads, because an interrupted transfer can leave one. Every host must be able to reach the target.
+    While the existing versions of a large bucket are sent, silence the alert TrilithReplicationBehind. A change of the
+    rules or the target applies from the next write on.
+
+    A target without versioning keeps only current versions. Only a Trilith target can refuse a delayed request, so
+    another store can in rare cases end up with an older version on top.
     """
     prefix = KeySelection(prefix or "", is_partial).rule_prefix()
     client, name = cluster.client(), target.removeprefix(ARN_PREFIX)
@@ -167,6 +175,12 @@ def verify(
 
     Objects that exist only at the target are not an error. Use --cancel if the missing replicas are expected, for
     example because the target's lifecycle rules have expired them.
+
+    The cluster starts a comparison by itself after a restore, and when the replica that it sent last is missing. It
+    needs s3:ListBucketVersions at the target for versions that came from there, or were sent under a removed rule.
+
+    Replication never deletes a version at the target. So if --repair sends a version again to a target with versioning,
+    the earlier replica stays. It keeps its locks, and stays unencrypted if it was unencrypted.
     """
     if overwrite and not repair:
         raise click.UsageError("--overwrite needs --repair")

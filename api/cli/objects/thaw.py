@@ -45,7 +45,12 @@ def thaw(
     cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
-    """Make an object in an archive storage class readable for a number of days."""
+    """Make an object in an archive storage class readable for a number of days.
+
+    This needs s3:RestoreObject. It is immediate, takes no space, and lasts until midnight UTC after the last day. Its
+    end sends no event. The object stays in its class, and lifecycle rules still apply; copy it onto itself to take it
+    out of the archive. Snapshots, replication, checks and repair read archived objects without this.
+    """
     where = parse_object_or_prefix(name, version, recursive=recursive, is_partial=is_partial)
     with cluster.client() as client:
         count, until = (

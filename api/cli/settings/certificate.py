@@ -65,7 +65,14 @@ def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
     """Issue a new certificate from the cluster's own CA, valid for the current names and for each additional NAME or
     address.
 
+    The CA may certify only its first names with their subdomains, private addresses, the /24 or /64 networks of its
+    first public addresses, and the domain of the host that created it. A host with another address can still join, but
+    the certificate lacks that address. Use --new-ca then, and also to give up a certificate of your own, to replace a
+    CA without such limits, and after you remove a host, because every host has the CA's key.
+
     After --new-ca, open connections keep working, so a client that lacks the new CA may fail only much later.
+
+    A certificate is valid for at most 397 days. Each host renews it automatically, and pins stay valid.
     """
     config = load_cluster_config(directory)
     sharing, folder = ChangePublisher(config), _ensure_tls_folder(config)

@@ -75,6 +75,12 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
     """Change settings on all hosts, for example s3.region=eu-west-1 or s3.domains=a.example,b.example.
 
     The API processes restart one after another. The command waits until they all serve with the new settings.
+
+    If a process fails to start, the others keep the old settings until you correct the value. Members and disks read
+    [limits] and [timings] only at their start, so the status may ask for a restart. An edit of one host's cluster.toml
+    stays local until a command changes the same setting.
+
+    Exit code 6: the change is stored, but a host could not apply it, or the restarts have stalled for two minutes.
     """
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")

@@ -110,7 +110,7 @@ def change(
 
     --bucket and --permissions replace the user's permissions. The user's policies and groups stay in force, and a
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
-    of the user.
+    of the user, also those with a role that the user has assumed.
 
     A user with a separate account who gets permissions moves into the account that owns the bucket. The user keeps the
     name and the keys, but gets a new ARN, so policies and ACLs that name the old account stop applying. The move is

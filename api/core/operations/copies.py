@@ -4,6 +4,9 @@ A copy references the chunks of its source where it can. It stores the bytes aga
 loss of a zone, or if it is encrypted differently from its source. If differently encrypted objects shared chunks, the
 source's key could decrypt the copy forever, and the visible MD5 of one object could reveal the MD5 that the other's
 encryption hides.
+
+A copy that shares chunks is converted to the scheme of its bucket afterwards. A copy that stores the bytes again takes
+as long as an upload, and gets its ETag like one.
 """
 
 from collections.abc import AsyncIterable, Awaitable, Buffer, Callable, Mapping

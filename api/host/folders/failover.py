@@ -4,6 +4,8 @@
 * If no working folder has the member, the folder with its complete mirror gets it. The member builds its files there
   when it starts (`metaraft.repair.failover`).
 * A wrong suspicion costs no change, because neither drive accepts changes without the other (`metaraft.mirror.pair`).
+
+A drive that was replaced or removed still serves reads of its old data if a server is started on it alone.
 """
 
 from collections.abc import Collection, Mapping

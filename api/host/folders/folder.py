@@ -378,6 +378,8 @@ class HostFolder:
         """Remove other users' permissions from the key files and data folders.
 
         Returns the names of the secret files that other users can still access.
+
+        Kubernetes, for example, opens the files to the pod's fsGroup when it mounts the volume.
         """
         scan = self._scan
         names = [*filter(_SECRET_FILE_NAME.fullmatch, (*scan.files, COPY_FILE))]

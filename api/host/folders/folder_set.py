@@ -740,7 +740,10 @@ class FolderSet(ExitStack):
 
     def _update_work_folder_links(self) -> None:
         """Update the work folder: choose the folder for logs, write the list of folders, and create the links for
-        commands."""
+        commands.
+
+        The logs stay in their folder while it works, and otherwise continue in the first folder that does.
+        """
         if is_work_folder(self.base):
             best = min(
                 self.used_folders, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None

@@ -13,6 +13,9 @@ its own.
 * The majority of the folders decides between two histories. In a tie, the folders that contradict the newest copy count
   as restored from an old image if they have settled no generation of their own. The newest copy then wins, unless their
   metadata has another history.
+
+If the server restarts or a setting changes while its folders are copied, the folder that is copied last has a later
+generation than the others, and a server on the copy may not use it.
 """
 
 import secrets

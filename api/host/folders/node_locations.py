@@ -9,6 +9,8 @@
   It gets a copy of the keys, and works as `--dir`, only once it is on the command line, where it must then stay.
 * An empty folder counts as a new drive only if it is mounted like the previous drive, which rules out a mount point
   without its drive. An additional folder is compared with the other folders instead.
+
+The server never creates a folder again that has disappeared, because its drive may only be unmounted.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,5 +1,8 @@
 """The health checks that need the cluster status. The `maintenance` and `caught-up` checks pace a rolling restart
-(`api.operator.status.stopping`)."""
+(`api.operator.status.stopping`).
+
+`maintenance` takes no lock, so two hosts can pass it at the same time. It always fails in a cluster of one host.
+"""
 
 import os
 from pathlib import Path

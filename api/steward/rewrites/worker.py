@@ -7,6 +7,9 @@ of versions each.
 A version that cannot be rewritten, for example because a chunk is lost, is marked and retried with exponential backoff.
 Any other error, such as an unreachable key, is an obstacle: it blocks all of the bucket's versions in the steward's
 slices. Both kinds of error are stored for the operator.
+
+Obstacles include disks that are down, so that the new files would lack redundancy, and a version that needs more than
+half of the free space. Rewrites with a named key need `cluster.key` on the steward's host.
 """
 
 from collections.abc import Iterator

@@ -2,7 +2,8 @@
 {{- $pods := include "trilith.name" . }}
 {{- $name := print $pods "-prepare" }}
 # This job creates the join secret once, so that the chart renders no random values.
-# It also applies a new `storage.size`.
+# It also applies a new `storage.size`, before each installation, upgrade and rollback. For that, its role may create
+# secrets, expand the chart's claims and delete its StatefulSet.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "trilith.hook" . | nindent 2 }}

@@ -65,6 +65,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 10
           {{- if ge (int .Values.replicas) 3 }}
+          # The disruption budget prevents an eviction while another pod is not ready.
           # A rolling update ignores the disruption budget, so a pod delays its stop while the cluster needs it for writes.
           lifecycle:
             preStop:
