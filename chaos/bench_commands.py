@@ -130,14 +130,15 @@ def compare_with_minio(
 ) -> None:
     """Compare Trilith's performance with MinIO's.
 
-    The setups are one folder, four folders, three hosts with HTTPS, and a cluster on one machine. The table `others`
-    compares Trilith with SeaweedFS and Garage instead.
+    The setups are one folder, four folders, three hosts with HTTPS, and a cluster on one machine. The table
+    `operations` has listings, tags, settings and other requests. The table `others` compares Trilith with SeaweedFS and
+    Garage instead.
 
     Prints Markdown tables with the selected ROWS (default: all). Needs the programs `minio`, `weed`, `garage` and `go`,
     which `make bench` installs. The three hosts are network namespaces, which need root.
     """
     if only and (missing := set(rows) - set(tables.TABLES[only].workloads)):
-        raise click.UsageError(f"The table {only} has no row {missing.pop()}; use --table hosts, which has all rows.")
+        raise click.UsageError(f"The table {only} has no row {missing.pop()}; omit --table.")
     if only in (None, "hosts") and os.geteuid() != 0:
         raise Refused(
             "NoNamespaces",

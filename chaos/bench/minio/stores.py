@@ -6,9 +6,11 @@ import secrets
 import ssl
 import subprocess
 import sys
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from hashlib import sha256
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.error import HTTPError
@@ -160,6 +162,7 @@ def running_server_process(
         "MINIO_ROOT_PASSWORD": access.secret_key,
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",
+        "MINIO_KMS_SECRET_KEY": f"benchmark:{b64encode(sha256(access.secret_key.encode()).digest()).decode()}",
         "MINIO_CI_CD": "1",  # makes MinIO accept folders on the system's root drive as drives
     }
     address = access.endpoint.partition("//")[2]

@@ -20,7 +20,7 @@ from chaos.bench.minio.stores import (
     running_stores_on_one_machine,
     running_stores_on_three_hosts,
 )
-from chaos.bench.minio.workloads import WORKLOADS, WorkloadSpeed, measure_workload_round
+from chaos.bench.minio.workloads import OTHER_OPERATIONS, TRANSFERS, WORKLOADS, WorkloadSpeed, measure_workload_round
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class StoreComparison:
     is_pinned: bool = False
 
 
-_DEFAULT_BUCKET_WORKLOADS = [name for name, workload in WORKLOADS.items() if workload.bucket == BUCKET]
+_DEFAULT_BUCKET_WORKLOADS = [name for name, workload in TRANSFERS.items() if workload.bucket == BUCKET]
 _WORKLOADS_FOR_ALL_STORES = [
     name for name in _DEFAULT_BUCKET_WORKLOADS if name not in ("put-trailer", "get-crowd", "connect", "get-huge")
 ]
@@ -52,13 +52,19 @@ TABLES = {
         _DEFAULT_BUCKET_WORKLOADS,
         is_pinned=True,
     ),
+    "operations": StoreComparison(
+        "Other operations of `server` on one folder with HTTP",
+        partial(running_stores_on_folders, 1),
+        [*OTHER_OPERATIONS],
+        is_pinned=True,
+    ),
     "drives": StoreComparison(
         "`server` on four folders with 2+2 erasure coding and HTTP",
         partial(running_stores_on_folders, 4),
         _DEFAULT_BUCKET_WORKLOADS,
         is_pinned=True,
     ),
-    "hosts": StoreComparison("Three hosts with HTTPS", running_stores_on_three_hosts, [*WORKLOADS]),
+    "hosts": StoreComparison("Three hosts with HTTPS", running_stores_on_three_hosts, [*TRANSFERS]),
     "machine": StoreComparison("One machine with HTTP", running_stores_on_one_machine, _DEFAULT_BUCKET_WORKLOADS),
     "others": StoreComparison(
         "One folder with HTTP, compared with SeaweedFS and Garage",

@@ -29,7 +29,7 @@ class Workload:
     bucket: str = BUCKET
 
 
-WORKLOADS = {
+TRANSFERS = {
     "put-single": Workload("PUT 4 KiB", "put", 1, 4 * KIB),
     "put-small": Workload("PUT 4 KiB", "put", 16, 4 * KIB),
     "put-trailer": Workload("PUT 4 KiB, as sent by the AWS SDKs", "trailer", 16, 4 * KIB),
@@ -51,6 +51,57 @@ WORKLOADS = {
     "parts": Workload("multipart upload of 64 MiB", "parts", 4, 64 * MIB),
     "mixed": Workload("mixed 64 KiB", "mixed", 16, 64 * KIB, 1000),
 }
+
+# The client sets these buckets up by their names: SSE-S3; and object lock, a policy, a lifecycle rule and tags.
+_ENCRYPTED, _CONFIGURED = "encrypted", "configured"
+
+OTHER_OPERATIONS = {
+    "first-medium": Workload("first GET of 1 MiB", "first", 16, MIB, 512),
+    "first-large": Workload("first GET of 8 MiB", "first", 8, 8 * MIB, 64),
+    "put-encrypted": Workload("PUT 8 MiB, SSE-S3", "put", 8, 8 * MIB, 0, _ENCRYPTED),
+    "get-encrypted": Workload("GET 8 MiB, SSE-S3", "get", 8, 8 * MIB, 32, _ENCRYPTED),
+    "copy-small": Workload("CopyObject 4 KiB", "copy", 16, 4 * KIB, 1000),
+    "copy-large": Workload("CopyObject 8 MiB", "copy", 8, 8 * MIB, 32),
+    "copy-part": Workload("multipart copy of 8 MiB", "copy-part", 8, 8 * MIB, 32),
+    "one-part": Workload("multipart upload of 64 KiB", "one-part", 16, 64 * KIB),
+    "delete-many": Workload("DeleteObjects of 100 keys", "delete-many", 4, KIB, 3000),
+    **{
+        name: Workload(title, name, 16, 4 * KIB, stored, bucket)
+        for name, title, stored, bucket in [
+            ("head-missing", "HEAD of a missing key", 1000, BUCKET),
+            ("get-missing", "GET of a missing key", 1000, BUCKET),
+            ("get-unchanged", "conditional GET, not modified", 1000, BUCKET),
+            ("get-presigned", "GET 4 KiB, presigned", 1000, BUCKET),
+            ("post", "PostObject 4 KiB", 0, BUCKET),
+            ("attributes", "GetObjectAttributes", 1000, BUCKET),
+            ("get-tags", "GetObjectTagging", 1000, BUCKET),
+            ("put-tags", "PutObjectTagging", 1000, BUCKET),
+            ("delete-tags", "DeleteObjectTagging", 1000, BUCKET),
+            ("get-hold", "GetObjectLegalHold", 1000, _CONFIGURED),
+            ("put-hold", "PutObjectLegalHold", 1000, _CONFIGURED),
+            ("put-retention", "PutObjectRetention", 1000, _CONFIGURED),
+            ("abort", "create and abort an upload", 0, BUCKET),
+            ("list-parts", "ListParts", 0, BUCKET),
+            ("list-uploads", "ListMultipartUploads", 0, BUCKET),
+            ("list", "list 1,000 keys", 1000, BUCKET),
+            ("list-versions", "list 1,000 versions", 1000, _CONFIGURED),
+            ("list-folders", "list 100 folders", 1000, BUCKET),
+            ("list-folder", "list a folder of 10 keys", 1000, BUCKET),
+            ("list-buckets", "ListBuckets", 0, BUCKET),
+            ("head-bucket", "HeadBucket", 0, BUCKET),
+            ("create-bucket", "create and delete a bucket", 0, BUCKET),
+            ("get-versioning", "GetBucketVersioning", 0, _CONFIGURED),
+            ("get-policy", "GetBucketPolicy", 0, _CONFIGURED),
+            ("put-policy", "PutBucketPolicy", 0, _CONFIGURED),
+            ("get-lifecycle", "GetBucketLifecycleConfiguration", 0, _CONFIGURED),
+            ("put-lifecycle", "PutBucketLifecycleConfiguration", 0, _CONFIGURED),
+            ("get-bucket-tags", "GetBucketTagging", 0, _CONFIGURED),
+            ("put-bucket-tags", "PutBucketTagging", 0, _CONFIGURED),
+        ]
+    },
+}
+
+WORKLOADS = TRANSFERS | OTHER_OPERATIONS
 
 
 @dataclass(frozen=True)

@@ -38,6 +38,7 @@ def assert_nothing_is_left(folder):
         pytest.param("hosts", 19, 11, marks=NEEDED),
         ("machine", 17, 11),
         ("server", 17, 11),
+        ("operations", 38, 11),
         ("drives", 17, 11),
         ("others", 13, 14),
     ],

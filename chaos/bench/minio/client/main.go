@@ -15,6 +15,7 @@ import (
 	"hash/crc32"
 	"io"
 	"log"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
@@ -29,17 +30,19 @@ import (
 )
 
 const (
-	mib         = 1 << 20
-	chunk       = 8 * mib
-	region      = "us-east-1"
-	overtimeMax = 3 * time.Minute // to store the objects, and to finish the last operations
+	mib           = 1 << 20
+	chunk         = 8 * mib
+	region        = "us-east-1"
+	folders       = 100 // over which the stored objects are spread
+	keysPerDelete = 100
+	overtimeMax   = 3 * time.Minute // to store the objects, and to finish the last operations
 )
 
 var (
 	endpoint  = flag.String("endpoint", "", "URL of the store")
 	bucket    = flag.String("bucket", "", "bucket, which is created if it is missing")
 	prefix    = flag.String("prefix", "", "start of the keys that the operation writes")
-	operation = flag.String("operation", "", "put, trailer, parts, get, connect, range, head, delete or mixed")
+	operation = flag.String("operation", "", "a key of operations or of otherOperations")
 	clients   = flag.Int("clients", 1, "number of loops")
 	size      = flag.Int64("size", 4096, "bytes of each object")
 	stored    = flag.Int64("stored", 0, "number of objects to store first")
@@ -47,11 +50,15 @@ var (
 
 	operations = map[string]func(number int64){
 		"put": put, "trailer": putWithTrailer, "parts": putParts,
-		"get": get, "connect": get, "range": getRange, "head": head, "delete": remove, "mixed": mixed,
+		"get": get, "first": get, "connect": get, "range": getRange, "head": head, "delete": remove, "mixed": mixed,
 	}
+
+	// objectsUsedUp has the operations that use each stored object once, with their number of objects.
+	objectsUsedUp = map[string]int64{"first": 1, "delete": 1, "delete-many": keysPerDelete}
 
 	ctx       = context.Background()
 	client    *minio.Client
+	core      minio.Core
 	transport *http.Transport
 	noise     []byte
 )
@@ -60,17 +67,19 @@ func main() {
 	log.SetFlags(0)
 	flag.Parse()
 	time.AfterFunc(*duration+overtimeMax, func() { log.Fatal("the store has not responded in time") })
+	maps.Copy(operations, otherOperations)
 	connect()
 	noise = make([]byte, min(*size, chunk)+mib)
 	cryptorand.Read(noise)
 	store()
+	prepare()
 	transport.CloseIdleConnections()
 	transport.DisableKeepAlives = *operation == "connect"
 	fmt.Println()
 	fmt.Scanln()
 	began := time.Now()
 	count := repeat(*clients, operations[*operation], func(number int64) bool {
-		if *operation == "delete" && number >= *stored {
+		if each := objectsUsedUp[*operation]; each > 0 && !isStored(number*each) {
 			return false
 		}
 		return number == 0 || time.Since(began) < *duration
@@ -89,21 +98,26 @@ func connect() {
 		Region:       region,
 		Transport:    transport,
 	}))
+	core = minio.Core{Client: client}
 	if !must(client.BucketExists(ctx, *bucket)) {
-		check(client.MakeBucket(ctx, *bucket, minio.MakeBucketOptions{}))
+		createBucket()
 	}
 }
 
 // store writes the objects that the operation reads, unless an earlier round has. It then reads each object once, so
-// that no store begins with a cold cache. The objects to delete are written in each round.
+// that no store begins with a cold cache. Objects that are used once are written in each round.
 func store() {
-	if *operation == "delete" {
-		repeat(16, put, func(number int64) bool { return number < *stored })
+	if objectsUsedUp[*operation] > 0 {
+		repeat(16, put, isStored)
 	} else if _, err := client.StatObject(ctx, *bucket, key(0), minio.StatObjectOptions{}); err != nil {
 		for _, do := range []func(int64){put, get} {
-			repeat(16, do, func(number int64) bool { return number < *stored })
+			repeat(16, do, isStored)
 		}
 	}
+}
+
+func isStored(number int64) bool {
+	return number < *stored
 }
 
 // repeat calls do with ascending numbers in several loops, and returns the number of calls.
@@ -122,12 +136,20 @@ func repeat(loops int, do func(int64), continues func(int64) bool) int64 {
 	return done.Load()
 }
 
-// key spreads the objects that are read over four folders. Workloads of one size share these objects.
+// key spreads the objects that are read over folders. Workloads of one size share these objects.
 func key(number int64) string {
-	if *stored == 0 || *operation == "delete" {
+	if *stored == 0 || objectsUsedUp[*operation] > 0 {
 		return fmt.Sprintf("%s/%d", *prefix, number)
 	}
-	return fmt.Sprintf("stored-%d/%d/%06d", *size, number%*stored%4, number%*stored)
+	return fmt.Sprintf("%s%06d", folder(number), number%*stored)
+}
+
+func folder(number int64) string {
+	return fmt.Sprintf("%s%d/", storedPrefix(), number%*stored%folders)
+}
+
+func storedPrefix() string {
+	return fmt.Sprintf("stored-%d/", *size)
 }
 
 // content returns random bytes. No two chunks are equal, so a store cannot deduplicate them.
@@ -163,11 +185,7 @@ func putWithTrailer(number int64) {
 	}
 	request = signer.SignV4(*request, os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY"), "", region)
 	request.Header.Set("Expect", "100-continue")
-	response := must(transport.RoundTrip(request))
-	defer response.Body.Close()
-	if text := must(io.ReadAll(response.Body)); response.StatusCode != http.StatusOK {
-		log.Fatalf("%s: %s", response.Status, text)
-	}
+	send(request)
 }
 
 func put(number int64) {
