@@ -38,6 +38,10 @@ DRAIN_SHARE = 0.3
 """The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
 kills the process."""
 
+LOAD_WAIT_S = 0.1
+"""How long a get waits for its range to be in the page cache before it passes the file. It is far below
+`timings.slow_replica_s`, so that the wait does not make a disk count as slow."""
+
 _MADV_HUGEPAGE = 14  # from linux/mman.h; a Python built for old systems may lack the constant
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -143,7 +147,7 @@ class Transfers:
             )
         data = memoryview(map_passed_file(request.file, size, body.offset))
         chunk, on_end = (
-            UnverifiedChunk(name, data, body.hashes, body.cached, body.data),
+            UnverifiedChunk(name, data, body.hashes, body.cached, body.data, body.fingerprints, body.seed),
             partial(self._finish_put_and_reply, reply, size, None),
         )
         self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
@@ -223,6 +227,10 @@ class Transfers:
             if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
                 await self._send_range(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
                 return
+            # A local reader asks for the file after it has missed the page cache. Sending the bytes would copy them two
+            # more times. On a hard drive that is still faster, because the reader need not wait for the entire range.
+            if self._store.cached_folder and not self._store.is_on_hard_drive:
+                await self._threads.read(chunk.load_into_cache, start, stop, LOAD_WAIT_S)
             await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, as_file=True)))
             await stream.send_file(chunk.descriptor)
 

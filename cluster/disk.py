@@ -268,6 +268,16 @@ class Disk:
         for start in range(offset, offset + length, _READ_AHEAD_BYTES):
             os.posix_fadvise(fd, start, min(_READ_AHEAD_BYTES, offset + length - start), os.POSIX_FADV_WILLNEED)
 
+    def load_into_cache(self, fd: int, offset: int, length: int) -> None:
+        """Wait until a range is in the page cache, without copying it. Raises OSError.
+
+        The kernel allocates large folios for a sequential read, but not for `read_ahead`. So this takes a quarter of
+        the CPU time (measured).
+        """
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_SEQUENTIAL)
+        with open(os.devnull, "wb", buffering=0) as sink:
+            os.sendfile(sink.fileno(), fd, offset, length)
+
     def drop_cache(self, fd: int) -> None:
         """Drop a file's clean pages from the page cache, so that the next read reaches the disk."""
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)

@@ -42,6 +42,7 @@ from chunkd.protocol.chunk_format import (
     first_corrupt_block,
     truncate_to_blocks,
 )
+from chunkd.protocol.fingerprints import SEED
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.protocol.host_ceiling import Direction, host_bandwidth_limiter
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
@@ -99,6 +100,7 @@ class ChunkToPut(msgspec.Struct, frozen=True):
     file: int | None = None
     file_offset: int = 0
     cached: bool = True
+    fingerprints: bytes = b""
 
 
 class ChunkClient:
@@ -201,6 +203,7 @@ class ChunkClient:
         file_offset: int = 0,
         tail: bytes = b"",
         cached: bool = True,
+        fingerprints: bytes = b"",
         background: bool = False,
         uploads: int = 0,
     ) -> None:
@@ -212,7 +215,7 @@ class ChunkClient:
         `file` is the descriptor of the shared memory that holds the data at `file_offset`, if any. After an error or a
         cancellation the daemon may still read that memory, so it must then never change again. If `cached` is false,
         the write may bypass the page cache. `uploads` is the number of similar uploads that the caller is running for
-        each disk (`chunkd.put_groups`).
+        each disk (`chunkd.put_groups`). `fingerprints` are those of `data` from before it was hashed, if any.
 
         Raises Refused (ChunkMismatch) if the id, the hashes and the data do not match, and Unavailable.
         """
@@ -230,10 +233,10 @@ class ChunkClient:
             return
         elif file is not None and self._accepts_shared_memory:
             shared = self._shared_put_request(
-                ChunkToPut(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
+                ChunkToPut(chunk_id, hashes, view, tail, file, file_offset, cached, fingerprints), seen, uploads
             )
             if await self._put_from_shared_memory(shared, file, deadline, trace_id, space):
-                self._hash_lists.add(chunk_id, length, hashes)
+                self._hash_lists.add(chunk_id, length, hashes, fingerprints)
                 return
         is_sent = length <= messages.SEND_WITHOUT_WAITING_BYTES_MAX and not background
         body = messages.PutRequest(
@@ -260,7 +263,7 @@ class ChunkClient:
                 else:
                     await self._send_request(stream, Method.PUT, body, deadline, trace_id, space)
                     await self._send_bytes_if_requested(stream, view, tail, long_timeout=background)
-            self._hash_lists.add(chunk_id, length, hashes)
+            self._hash_lists.add(chunk_id, length, hashes, fingerprints)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
 
@@ -284,6 +287,7 @@ class ChunkClient:
         must send the bytes with `put`.
         """
         chunk_id, hashes, length, caller = new.chunk_id, new.hashes, len(new.data) + len(new.tail), current_caller.get()
+        fingerprints = new.fingerprints
         if length <= self._accepted_bytes_max:
             data = memoryview(b"".join((new.data, new.tail))) if new.tail else new.data
             request = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, data, uploads)
@@ -302,7 +306,7 @@ class ChunkClient:
                 assert isinstance(response.error, TrilithError), "a call can only fail with a TrilithError"
                 on_end(response.error)
             else:
-                self._hash_lists.add(chunk_id, length, hashes)
+                self._hash_lists.add(chunk_id, length, hashes, fingerprints)
                 if self.cached_files is not None and (place := response.unwrap()):
                     self.cached_files.record_encoded_pack_location(chunk_id, place)
                 on_end(None)
@@ -316,9 +320,9 @@ class ChunkClient:
             return None
 
     def _shared_put_request(self, new: ChunkToPut, seen: int, uploads: int) -> messages.SharedPutRequest:
-        memory_range = new.file_offset, len(new.data)
+        memory = new.file_offset, len(new.data), new.cached, new.fingerprints, SEED
         return messages.SharedPutRequest(
-            new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *memory_range, new.cached
+            new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *memory
         )
 
     async def _put_from_shared_memory(

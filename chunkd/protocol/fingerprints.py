@@ -5,6 +5,10 @@ Once a block has matched the hash list of its chunk, its bytes get a fingerprint
 seed. A later read with the same fingerprint has therefore returned the same block. Fingerprints are kept only in
 memory, for the most recently used chunks. A block with no fingerprint, or a different one, is verified by its hash.
 
+A writer computes the fingerprints of a large chunk just before its hashes. A daemon on the same host that finds the
+same fingerprints in the shared memory afterwards has the bytes that were hashed, and need not hash them again. The
+writer keeps the fingerprints for the first read.
+
 An encrypted chunk must also resist forgery by whoever can write to a drive, which XXH3 does not promise. Its
 fingerprints are GMAC tags under a random key (NIST SP 800-38D), which are three times as fast as the hashes. The tags
 never leave the process, so GHASH acts as a universal hash, and the constant nonce reveals nothing.
@@ -19,7 +23,8 @@ from functools import cache, partial
 from xxhash import xxh3_128_digest
 lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from chunkd.protocol.chunk_format import block_count, first_corrupt_block
+from chunkd.protocol.chunk_format import block_count, compute_id_and_hashes, first_corrupt_block
+from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
 
@@ -33,15 +38,22 @@ _UNKNOWN = bytes(FINGERPRINT_BYTES)
 _ENTRY_BYTES = 280
 """Estimated memory overhead of one chunk's entry in the fingerprint cache, excluding the fingerprints themselves."""
 
-_SEED = secrets.randbits(64)
+SEED = secrets.randbits(64)
 
 
-def fingerprints_of(data: Buffer) -> bytes:
+def fingerprints_of(data: Buffer, seed: int = SEED) -> bytes:
     """Return the concatenated fingerprints (fast XXH3 checksums) of the blocks in `data`."""
     view = memoryview(data)
     if 0 < len(view) <= BLOCK_BYTES:
-        return xxh3_128_digest(view, _SEED)
-    return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], _SEED) for at in range(0, len(view), BLOCK_BYTES)])
+        return xxh3_128_digest(view, seed)
+    return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], seed) for at in range(0, len(view), BLOCK_BYTES)])
+
+
+def hash_and_fingerprint(data: Buffer) -> tuple[bytes, bytes, bytes]:
+    """Return the id, the hash list and the fingerprints of a new chunk. A small chunk gets no fingerprints."""
+    # The fingerprints come first, so that they do not match a block that has changed since it was hashed.
+    fingerprints = fingerprints_of(data) if len(memoryview(data)) > CALL_BYTES_MAX else b""
+    return *compute_id_and_hashes(data), fingerprints
 
 
 def _unforgeable_fingerprints_of(view: memoryview) -> bytes:
@@ -74,7 +86,7 @@ class Fingerprints:
         return wrong
 
     def add(self, chunk_id: bytes, length: int, first: int, fingerprints: bytes) -> None:
-        """Store the fingerprints (fast checksums) of blocks that were just verified against their hashes, starting at
+        """Store the fingerprints (fast checksums) of blocks that are known to match their hashes, starting at
         block `first`. `length` is the chunk's size."""
         known = self._chunks.get(chunk_id)
         if known is None:

@@ -40,8 +40,10 @@ class HashListCache:
             self._lists.move_to_end(chunk_id)
         return found
 
-    def add(self, chunk_id: bytes, length: int, hashes: bytes) -> None:
-        """Cache a hash list that was verified against the chunk's id."""
+    def add(self, chunk_id: bytes, length: int, hashes: bytes, fingerprints: bytes = b"") -> None:
+        """Cache a hash list that was verified against the chunk's id, and any fingerprints of its first blocks."""
+        if fingerprints:
+            self.fingerprints.add(chunk_id, length, 0, fingerprints)
         if chunk_id not in self._lists:
             self._lists[chunk_id] = length, hashes
             self._add_size_and_evict(len(hashes) + OVERHEAD_BYTES)

@@ -175,12 +175,15 @@ class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
     """Request to store a chunk from shared memory.
 
     The chunk starts with `length` bytes at `offset` of the passed memory. `data` has the rest of the chunk, and must
-    start at a block boundary. For `cached`, see `PutRequest`.
+    start at a block boundary. For `cached`, see `PutRequest`. `fingerprints` are those of the `length` bytes with
+    `seed` (`chunkd.protocol.fingerprints`), or empty.
     """
 
     offset: Count = 0
     length: Count = 0
     cached: bool = True
+    fingerprints: bytes = b""
+    seed: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):

@@ -5,6 +5,7 @@ against the hash list. A damaged header is recomputed from the data, if that dat
 """
 
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +24,8 @@ from chunkd.store.pack_format import PackId, Record, split_record, verified_reco
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
+
+_LOAD_STEP_BYTES = 2 * PIECE_BYTES
 
 type OpenChunk = FileChunk | PackedChunk | LargePackedChunk
 
@@ -108,6 +111,17 @@ class FileChunk:
     def read_ahead(self, offset: int, length: int) -> None:
         """Start reading a range into the page cache."""
         self._disk.read_ahead(self._fd, DATA_OFFSET + offset, length)
+
+    def load_into_cache(self, start: int, stop: int, wait_s: float) -> None:
+        """Read a range into the page cache. After `wait_s`, only start reading the rest. Errors are left for the
+        next read to find."""
+        until = time.monotonic() + wait_s
+        with suppress(OSError):
+            for offset in range(start, stop, _LOAD_STEP_BYTES):
+                if time.monotonic() > until:
+                    self.read_ahead(offset, stop - offset)
+                    return
+                self._disk.load_into_cache(self._fd, DATA_OFFSET + offset, min(_LOAD_STEP_BYTES, stop - offset))
 
     def close(self) -> None:
         """Close the file. May be repeated."""

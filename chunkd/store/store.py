@@ -50,11 +50,11 @@ from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import ChunkName, SeenRevisions
 from chunkd.store.trash import Trash
 from chunkd.store.undelete import find_deleted_chunks
-from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_blocks, check_header
+from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_header
 from cluster.disk import DISK_FULL_ERRNOS, Disk, is_on_fuse, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
-from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
+from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.twin_files import duplicate_file_paths
@@ -912,9 +912,6 @@ def _finish_puts_with_shared_sync[T](
 def _verify_chunk_for_pack(chunk: UnverifiedChunk) -> ChunkToPack:
     """Verify a chunk's bytes and hash list, and return it ready for a pack. Raises Refused (ChunkMismatch) if they do
     not match its id."""
-    name, data, hashes, _, tail = chunk
-    check_header(name, len(data) + len(tail), hashes)
-    check_blocks(name, data, hashes)
-    if tail:
-        check_blocks(name, memoryview(tail), hashes, len(data) // BLOCK_BYTES)
-    return ChunkToPack(name, data, hashes, tail=tail)
+    check_header(chunk.name, len(chunk.data) + len(chunk.tail), chunk.hashes)
+    chunk.verify()
+    return ChunkToPack(chunk.name, chunk.data, chunk.hashes, tail=chunk.tail)

@@ -11,6 +11,7 @@ from chunkd.protocol.chunk_format import (
     encode_header,
     first_corrupt_block,
 )
+from chunkd.protocol.fingerprints import fingerprints_of
 from chunkd.store.health import DiskHealth
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk, write_all
@@ -24,7 +25,8 @@ class UnverifiedChunk(NamedTuple):
     """A chunk in memory that has not been verified yet.
 
     Its bytes are `data` followed by `tail`; if there is a `tail`, `data` consists of complete blocks. If `cached` is
-    false and the chunk is stored as a file, the write may bypass the page cache.
+    false and the chunk is stored as a file, the write may bypass the page cache. Only a writer on this host may give
+    the `fingerprints` of `data` with their `seed`, because they are trusted in place of the hashes.
     """
 
     name: ChunkName
@@ -32,6 +34,15 @@ class UnverifiedChunk(NamedTuple):
     hashes: bytes
     cached: bool = True
     tail: bytes | memoryview = b""
+    fingerprints: bytes = b""
+    seed: int = 0
+
+    def verify(self) -> None:
+        """Check each block. Raises Refused (ChunkMismatch) if a block does not match the hash list."""
+        if not self.fingerprints or self.fingerprints != fingerprints_of(self.data, self.seed):
+            check_blocks(self.name, self.data, self.hashes)
+        if self.tail:
+            check_blocks(self.name, memoryview(self.tail), self.hashes, len(self.data) // BLOCK_BYTES)
 
 
 def check_header(name: ChunkName, length: int, hashes: bytes) -> None:
@@ -102,11 +113,13 @@ class FileWriter:
 
         Raises Refused (ChunkMismatch) before a corrupt block is written, or Unavailable.
         """
-        first_block, rest = divmod(self._written, BLOCK_BYTES)
+        check_blocks(self.name, data, self._hashes, self._written // BLOCK_BYTES)
+        self._write_verified(data)
+
+    def _write_verified(self, data: memoryview) -> None:
         end = self._written + len(data)
-        assert rest == 0
+        assert self._written % BLOCK_BYTES == 0
         assert end == self.length or (end < self.length and len(data) % BLOCK_BYTES == 0)
-        check_blocks(self.name, data, self._hashes, first_block)
         try:
             if self._written == 0 and self._preallocates:
                 self._disk.reserve_extent(self._fd, DATA_OFFSET + self.length)
@@ -118,13 +131,14 @@ class FileWriter:
 
     def write_entire_chunk(self, chunk: UnverifiedChunk) -> None:
         """Write the entire chunk, and start its writeback to the disk. Raises the same errors as `write`."""
+        chunk.verify()
         self.cached, data = chunk.cached, chunk.data
         # Without the page cache, write the chunk in one large direct write, since each direct write waits for the disk.
         step = PIECE_BYTES if self.cached else len(data)
         for start in range(0, len(data), step):
-            self.write(data[start : start + step])
+            self._write_verified(data[start : start + step])
         if chunk.tail:
-            self.write(memoryview(chunk.tail))
+            self._write_verified(memoryview(chunk.tail))
         self._disk.start_writeback(self._fd, 0, DATA_OFFSET + self.length)
 
     def _write_through_page_cache(self, data: memoryview) -> None:

@@ -2,15 +2,19 @@
 
 import os
 from collections.abc import Buffer, Callable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.fingerprints import hash_and_fingerprint
 from chunkd.protocol.messages import CALL_BYTES_MAX, Method
 from chunkd.protocol.pieces import PassedFileSource
+from chunkd.store import writer
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Refused
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
@@ -188,6 +192,22 @@ async def test_memory_with_other_bytes_is_refused(tmp_path: Path, clock: SteadyC
             assert (raised.value.code, store.count) == ("ChunkMismatch", 0)
         await clock.settle()
         assert opened() == []
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+async def test_fingerprints_replace_the_hashes_only_if_the_memory_is_unchanged(tmp_path, monkeypatch, is_changed):
+    memory = SharedMemory(PIECE_BYTES)
+    memory[:] = data = random_bytes(PIECE_BYTES)
+    chunk_id, hashes, fingerprints = hash_and_fingerprint(data)
+    memory[-1] ^= is_changed
+    monkeypatch.setattr(writer, "check_blocks", hashed := Mock(wraps=writer.check_blocks))
+    async with daemon(make_config(tmp_path)) as (client, store):
+        with pytest.raises(Refused, match="block 15") if is_changed else nullcontext():
+            await client.put(
+                chunk_id, hashes, data, seen=1, deadline=soon(), file=memory.file, fingerprints=fingerprints
+            )
+        assert (store.count, hashed.called) == (not is_changed, is_changed)
+        hashed.reset_mock()  # its arguments keep the memory mapped
 
 
 async def test_a_file_that_could_shrink_or_is_too_short_is_refused(tmp_path: Path) -> None:

@@ -91,7 +91,8 @@ class HashedChunk(msgspec.Struct, frozen=True):
     """A chunk that is ready to store, with its id, its block hashes and its bytes. For erasure coding,
     `PendingChunks.store` adds the `fragments`.
 
-    If `cached` is false, all replicas of a large chunk and all fragments are written bypassing the page cache.
+    If `cached` is false, all replicas of a large chunk and all fragments are written bypassing the page cache. For
+    `fingerprints`, see `chunkd.protocol.fingerprints`.
     """
 
     chunk_id: bytes
@@ -100,6 +101,7 @@ class HashedChunk(msgspec.Struct, frozen=True):
     size: int
     fragments: Sequence[Fragment] = ()
     cached: bool = True
+    fingerprints: bytes = b""
 
 
 class DiskPut(NamedTuple):

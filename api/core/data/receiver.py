@@ -33,7 +33,7 @@ from api.core.data.pending_chunks import PendingChunks
 from api.core.data.spool import Spool
 from api.core.encryption.cipher import PartKey
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
-from chunkd.protocol.chunk_format import compute_id_and_hashes
+from chunkd.protocol.fingerprints import hash_and_fingerprint
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, SLOW_UPLOAD_BYTES_PER_S, SMALL_WRITE_BYTES_MAX, Limits
 from cluster.tasks import acquire_limiter_token, in_limited_thread, in_thread
@@ -479,14 +479,16 @@ class BodyReceiver:
                 buffer = encoded
             view = buffer.view[: length if frames is None else frames.chunk_bytes]
             if len(view) <= _SMALL_BODY_BYTES_MAX:
-                chunk_id, hashes = compute_id_and_hashes(view)
+                chunk_id, hashes, fingerprints = hash_and_fingerprint(view)
             else:
-                chunk_id, hashes = await in_limited_thread(self._shared.threads, compute_id_and_hashes, view)
+                chunk_id, hashes, fingerprints = await in_limited_thread(
+                    self._shared.threads, hash_and_fingerprint, view
+                )
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             cached = self._cached and len(self._shared.large_uploads) < _BULK_UPLOADS_MIN
             if self._size > SMALL_WRITE_BYTES_MAX and (number or self._pending.is_small):
                 await self._pending.wait_while_disks_are_full()
-            chunk = HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached)
+            chunk = HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached, fingerprints=fingerprints)
             upload = await self._pending.store(chunk)
             if self._digested < digest_until:
                 await self._digest_queued_bytes(digest_until)

@@ -62,9 +62,8 @@ class ReplicaUpload(ChunkUpload):
     @override
     def _file_for_put(self, chunk: HashedChunk, put: DiskPut) -> ChunkToPut:
         cached = self._cached_at is None or (chunk.cached and self._cached_at == put.disk_id)
-        return ChunkToPut(
-            chunk.chunk_id, chunk.hashes, chunk.buffer.view[: chunk.size], b"", chunk.buffer.file, 0, cached
-        )
+        data = chunk.buffer.view[: chunk.size]
+        return ChunkToPut(chunk.chunk_id, chunk.hashes, data, b"", chunk.buffer.file, 0, cached, chunk.fingerprints)
 
     @override
     def _record_put_duration(self, node: ChunkClient, began: float, *, acked: bool) -> None:

@@ -13,11 +13,13 @@ from collections.abc import Collection, Iterable
 from typing import override
 
 import trio
+from msgspec.structs import replace
 
 from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk, UploadResources
 from api.core.data.coding.fragments import StripeLayout, encode
 from api.core.data.coding.placement import plan_fragment_puts, preferred_disks_for_stripe
 from chunkd.protocol.client import ChunkClient, ChunkToPut
+from chunkd.protocol.fingerprints import FINGERPRINT_BYTES
 from cluster.tasks import in_limited_thread
 from metaraft.protocol.commands.chunks import StoredChunk, StoredFragment
 from metaraft.protocol.model import ErasureCoded, SpaceInfo
@@ -35,7 +37,7 @@ async def encode_chunk_in_thread(
     fits = shape.stripe_bytes <= len(view)
     parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
     fragments = await in_limited_thread(threads, encode, scheme, view[: chunk.size], chunk.hashes, parity)
-    return HashedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments, chunk.cached)
+    return replace(chunk, fragments=fragments)
 
 
 class StripeUpload(ChunkUpload):
@@ -105,7 +107,8 @@ class StripeUpload(ChunkUpload):
         fragment, shape = chunk.fragments[put.number], StripeLayout(self._scheme, chunk.size)
         file = chunk.buffer.file if fragment.blocks and shape.stripe_bytes <= chunk.buffer.size else None
         offset, cached = put.number * shape.slice_bytes, chunk.cached and put.number < self._scheme.k
-        return ChunkToPut(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
+        known = shape.entries_of_full_blocks(chunk.fingerprints, put.number, FINGERPRINT_BYTES)
+        return ChunkToPut(*fragment, file, offset, cached, known)
 
     @override
     def _record_put_duration(self, node: ChunkClient, began: float, *, acked: bool) -> None:

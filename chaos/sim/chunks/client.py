@@ -87,6 +87,7 @@ class SimulatedClient(ChunkClient):
         file_offset: int = 0,
         tail: bytes = b"",
         cached: bool = True,
+        fingerprints: bytes = b"",
         background: bool = False,
         uploads: int = 0,
     ) -> None:

@@ -71,8 +71,12 @@ class StripeLayout:
 
     def block_hashes_of(self, hashes: bytes, index: int) -> bytes:
         """Return the hashes of a data fragment's full blocks, taken from the block hashes of the chunk."""
+        return self.entries_of_full_blocks(hashes, index, HASH_BYTES)
+
+    def entries_of_full_blocks(self, entries: bytes, index: int, entry_bytes: int) -> bytes:
+        """Given an entry for each block of the chunk, return those of a fragment's full blocks. Parity has none."""
         first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
-        return hashes[first * HASH_BYTES :][: count * HASH_BYTES]
+        return entries[first * entry_bytes :][: count * entry_bytes]
 
     @property
     def stripe_bytes(self) -> int:

@@ -5,6 +5,7 @@ import fcntl
 import os
 from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -204,6 +205,26 @@ async def test_a_block_from_the_daemon_is_hashed_once_and_a_later_change_is_stil
             w.flip(number, *found.holders, MIB + 5)
         with pytest.raises(Corrupt, match="no replica"):
             await w.fetch(found)
+
+
+@pytest.mark.usefixtures("asked")
+async def test_the_writer_of_a_chunk_does_not_hash_it_again_for_its_first_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(fingerprints, "first_corrupt_block", hashed := Mock(wraps=fingerprints.first_corrupt_block))
+    async with stored(tmp_path) as (w, found, data):
+        assert await w.fetch(found) == data
+        assert not hashed.called
+
+
+@pytest.mark.parametrize(("wait_s", "loaded"), [(inf, SIZE), (-1, 0)])
+async def test_the_daemon_fills_the_page_cache_for_a_limited_time(tmp_path, asked, monkeypatch, wait_s, loaded):
+    cached, load = [], Disk.load_into_cache
+    monkeypatch.setattr("chunkd.transfers.LOAD_WAIT_S", wait_s)
+    monkeypatch.setattr("chunkd.store.store.Store.is_on_hard_drive", False)
+    monkeypatch.setattr(Disk, "load_into_cache", lambda *call: cached.append(call[-1]) or load(*call))
+    async with stored(tmp_path) as (w, found, data):
+        monkeypatch.setattr(Disk, "read_nowait", lambda *call: sum(cached) and Disk.read_into(*call))
+        assert await w.fetch(found) == data
+        assert (sum(cached), asked) == (loaded, [0] if loaded else [0, 0])
 
 
 @pytest.mark.parametrize("size", [200_000, SIZE])

@@ -68,7 +68,7 @@ async def test_a_changed_inline_body_mode_or_context_is_refused():
 async def key_streams(attempts, chunk_bytes):
     """Store zeros for each (part number, sizes of packets, whether the body breaks off) under one object key. The
     ciphertext of zeros is the key stream. Returns that of every chunk, also of the attempts that failed."""
-    streams, name_chunk, key = [], receiver.compute_id_and_hashes, ObjectKey()
+    streams, name_chunk, key = [], receiver.hash_and_fingerprint, ObjectKey()
 
     def named(view):
         streams.append(bytes(view))
@@ -89,7 +89,7 @@ async def key_streams(attempts, chunk_bytes):
             store.cluster.apps.writer,
             (await store.cluster.apps.operations.buckets.find("bucket", root_call())).bucket,
         )
-        with patch.object(receiver, "compute_id_and_hashes", named):
+        with patch.object(receiver, "hash_and_fingerprint", named):
             for number, sizes, breaks in attempts:
                 options = {"size": None, "expected": ExpectedDigests(), "trace_id": "", "inline": False}
                 with suppress(trio.BrokenResourceError):
