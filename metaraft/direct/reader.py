@@ -68,8 +68,9 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.messages import SERVICE, Method, encode
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
-from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting, ListBuckets
 from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import FindObjects, GetObject, GetParts, ListObjects, ListVersions
 from metaraft.protocol.queries.quotas import CheckQuota
 from metaraft.protocol.queries.stripes import GetStripes
@@ -102,9 +103,14 @@ SLOW_PATH_BACKOFF_S = 2.0
 STALLED_LEADER_S = 0.3
 """How long a sync of a leader on this host must last before its waiting reads move to a follower on this host."""
 
+KNOWN_VALUES_MAX = 256
+"""How many rows are remembered between two commits. Each query needs those of the cluster's state and of its bucket."""
+
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
-LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota})
+LOOKUPS = frozenset(
+    {GetBucket, GetBucketSetting, GetLifecycle, ListBuckets, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota}
+)
 """The short queries that are read directly from the local database if it is up to date, and sent to the leader while it
 lags."""
 
@@ -441,6 +447,6 @@ def _open_member_database(offer: DirectReadOffer, table: int, checksums: int) ->
                 "NotDirect",
                 f"the path {offer.directory} leads to a different directory in this process than in the member",
             )
-        tree = VerifiedTree(database, PageChecksums.of_other_process(checksums))
+        tree = VerifiedTree(database, PageChecksums.of_other_process(checksums), KNOWN_VALUES_MAX)
         undo.pop_all()
     return tree

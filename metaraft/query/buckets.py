@@ -1,11 +1,10 @@
 """Lists a page of the buckets, with their usage and their settings if the query requests them. Only reads rows."""
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket
+from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
-from metaraft.query.frequent import bucket_usage
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
-from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, rows_with_prefix
+from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, decode_usage, rows_with_prefix
 from metaraft.rows.schema import (
     Kind,
     Reader,
@@ -49,6 +48,11 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
         settings = found
     usages = tuple([bucket_usage(rows, bucket) for bucket in buckets]) if query.with_usage else ()
     return BucketsFound(tuple(buckets), more, last if more else None, usages, settings)
+
+
+def bucket_usage(rows: Reader, bucket: Bucket) -> Usage:
+    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
+    return Usage() if row is None else decode_usage(row)
 
 
 def _read_bucket_settings(

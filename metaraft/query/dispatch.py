@@ -49,12 +49,11 @@ from metaraft.query.bucket_snapshots import (
     get_snapshots,
     list_snapshot_summaries,
 )
-from metaraft.query.buckets import list_buckets
+from metaraft.query.buckets import bucket_usage
 from metaraft.query.current_time import RowsAtCurrentTime
 from metaraft.query.frequent import (
     FREQUENT_QUERY_FUNCTIONS,
     QueryFunction,
-    bucket_usage,
     with_bucket_lookup,
     with_bucket_or_alias_lookup,
 )
@@ -274,7 +273,6 @@ _QUERIES_NEEDING_CURRENT_TIME = frozenset(
 _QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     **FREQUENT_QUERY_FUNCTIONS,
     queries.buckets.GetUsage: _get_usage,
-    queries.buckets.ListBuckets: list_buckets,
     queries.stripes.ListErasureSchemes: list_erasure_schemes,
     queries.chunks.CountGarbage: chunks.count_garbage_chunks,
     queries.chunks.FindOrphans: _find_orphan_chunks,
@@ -293,7 +291,6 @@ _QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.edges.ListEdges: edges.list_edges,
     queries.standbys.ListStandbys: list_standbys,
     queries.edges.ReadEvictions: edges.read_cache_evictions,
-    queries.lifecycle.GetLifecycle: with_bucket_or_alias_lookup(lifecycle.get_lifecycle),
     queries.lifecycle.ListLifecycleScans: lifecycle.list_lifecycle_scans,
     queries.lifecycle.SampleKeys: with_bucket_lookup(lifecycle.sample_evenly_spaced_keys),
     queries.named_keys.GetNamedKey: named_keys.get_named_key,

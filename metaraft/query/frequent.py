@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from metaraft.protocol import queries
-from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.quotas import CheckQuota
 from metaraft.protocol.results import Failed
@@ -22,6 +22,8 @@ from metaraft.query.bucket_snapshots import (
     list_objects_in_past_state,
     list_versions_in_past_state,
 )
+from metaraft.query.buckets import bucket_usage, list_buckets
+from metaraft.query.lifecycle import get_lifecycle
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.search import find_objects, find_objects_in_past_state
@@ -29,16 +31,13 @@ from metaraft.query.stripes import get_stripes
 from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_revision
 from metaraft.rows.bucket_snapshots.view import BucketView, bucket_view_of_alias
 from metaraft.rows.lookups import (
-    decode_usage,
     find_bucket,
     has_pending_conversion,
 )
 from metaraft.rows.rewrites import find_rewrite_progress
 from metaraft.rows.savings import read_compression_saving
 from metaraft.rows.schema import (
-    Kind,
     Reader,
-    bucket_key,
     bucket_setting_key,
 )
 from metaraft.rows.thread_reader import ThreadReader
@@ -100,11 +99,6 @@ def _with_adaptive_page_size(read: QueryFunction) -> QueryFunction:
     return read_page
 
 
-def bucket_usage(rows: Reader, bucket: Bucket) -> Usage:
-    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    return Usage() if row is None else decode_usage(row)
-
-
 def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
     bucket = find_bucket(rows, query.name)
     if isinstance(bucket, Failed):
@@ -131,6 +125,8 @@ def _get_bucket_setting(
 FREQUENT_QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.buckets.GetBucket: _get_bucket,
     queries.buckets.GetBucketSetting: with_bucket_or_alias_lookup(_get_bucket_setting),
+    queries.buckets.ListBuckets: list_buckets,
+    queries.lifecycle.GetLifecycle: with_bucket_or_alias_lookup(get_lifecycle),
     queries.objects.GetObject: objects.get_object,
     queries.objects.GetParts: objects.get_parts,
     queries.chunks.GetHolders: objects.get_chunk_holders,

@@ -31,6 +31,7 @@ from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, R
 ENCODED_DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """The msgpack encoding of a `DeleteMarker`, for recognizing one without decoding the body."""
 
+_MARKER_BYTES = bytes(ENCODED_DELETE_MARKER)
 _NIL = msgspec.Raw(b"\xc0")
 _EMPTY_BODIES: dict[type, Body] = {
     type(one): one for one in (Inline(b""), Parts(()), AssembledBody(b"", ()), DeleteMarker())
@@ -108,8 +109,9 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     position = span.start
     while (row := rows.first(position, span.stop)) is not None:
         key = row[0][VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
-        head = decode_version_head(row[1])
-        full, is_marker = len(objects) + len(prefixes) == limit or bytes_left <= 0, head.is_delete_marker
+        # Searching the bytes is faster than decoding them, and a common prefix needs nothing else from its row.
+        is_marker = _MARKER_BYTES in row[1] and decode_version_head(row[1]).is_delete_marker
+        full = len(objects) + len(prefixes) == limit or bytes_left <= 0
         if rows_read == rows_max or (full and not is_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
         rows_read += 1
@@ -118,7 +120,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
         if is_marker:
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
-            next_after = key.decode()
+            next_after, head = key.decode(), decode_version_head(row[1])
             attributes = decode_version_without_body(row[1]) if query.with_attributes else None
             objects.append(listed_object(rows, next_after, head, attributes))
             bytes_left -= len(key) + len(head.content_type) if attributes is None else listing_entry_bytes(objects[-1])

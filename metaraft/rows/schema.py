@@ -538,7 +538,7 @@ def prefix_range_end(start: bytes) -> bytes:
     """Return the lowest key that sorts after all keys with the prefix `start`."""
     stripped = start.rstrip(b"\xff")
     assert stripped, "keys start with a kind, and no kind is 0xff"
-    return stripped[:-1] + bytes([stripped[-1] + 1])
+    return b"%b%c" % (stripped[:-1], stripped[-1] + 1)
 
 
 def invalid_object_key_reason(key: str, encoded: bytes) -> str | None:

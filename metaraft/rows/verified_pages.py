@@ -43,10 +43,15 @@ class VerifiedBranch(BranchPage):
 
 
 class VerifiedTree(Tree):
-    """The B-tree of a member's database, together with the checksums of its pages."""
+    """The B-tree of a member's database, together with the checksums of its pages.
 
-    def __init__(self, env: lmdb.Environment, checksums: PageChecksums) -> None:
+    Until the next commit, readers remember up to `known_values_max` short values that they get. A member remembers
+    none, so that it finds the damage that its reads touch.
+    """
+
+    def __init__(self, env: lmdb.Environment, checksums: PageChecksums, known_values_max: int = 0) -> None:
         super().__init__(env)
+        self.known_values_max = known_values_max
         self.checksums = checksums
         self.verified_branches: dict[int, VerifiedBranch] = {}
         self._last_read = VerifiedPages(self, Commit(-1, (0, 0, 0), checksums.entries), may_be_cold=False)
@@ -100,6 +105,8 @@ class VerifiedPages:
         self.tree = tree
         self.commit = commit
         self._may_be_cold = may_be_cold
+        self.known_values: dict[bytes, bytes | None] = {}
+        """Verified values of this commit, by key. None stands for an absent row."""
 
     def find_leaf(self, key: bytes) -> tuple[bytes, int, bytes]:
         """Return the leaf that may contain `key`, as (lower key bound, page number, upper key bound)."""

@@ -21,6 +21,8 @@ from metaraft.rows.checksums import CRC32C_RESIDUE, row_checksum_error
 from metaraft.rows.tree import KEY_OFFSET, LOWER_WORD, MAX_KEY, NODE_HEADER, PAGE_HEADER, POINTERS_WORD
 from metaraft.rows.verified_pages import VerifiedPages
 
+_KNOWN_VALUE_BYTES_MAX = 2048
+
 _NODE_OFFSET = PAGE_HEADER.size
 _unpack_node = NODE_HEADER.unpack_from
 
@@ -50,8 +52,15 @@ class VerifyingReader:
         self._txn = txn
 
     def get(self, key: bytes) -> bytes | None:
+        if key in (known := self.pages.known_values):
+            return known[key]
         row = VerifyingReader.first(self, key, key + b"\0")  # a subclass does more in its `first`
-        return None if row is None else row[1]
+        value = None if row is None else row[1]
+        if (most := self.pages.tree.known_values_max) and len(value or b"") <= _KNOWN_VALUE_BYTES_MAX:
+            if len(known) >= most:
+                known.clear()
+            known[key] = value
+        return value
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         if time.monotonic() > self.check_at:

@@ -267,6 +267,10 @@ class Buckets:
         _check_bucket_name_possible(name)
         return await read(self._meta, GetBucket(name=name), call)
 
+    async def find_row(self, name: str, call: Call) -> Bucket:
+        """Return the bucket without its usage, which takes fewer lookups. Raises the same errors as `find`."""
+        return (await self.get_setting(name, "", call)).bucket
+
     async def find_current_bucket_by_name(self, name: str, call: Call) -> BucketFound:
         """Return the bucket that currently has this name, even if the call was authorized for an earlier bucket of that
         name. Raises Refused (NoSuchBucket)."""

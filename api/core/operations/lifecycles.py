@@ -144,7 +144,7 @@ class Lifecycles:
     async def expiration_of_new_upload(self, bucket: str, upload: Upload, call: Call) -> ScheduledAction | None:
         """Look up the bucket by name, and return when a lifecycle rule aborts the upload, or None if no rule does."""
         with suppress(TrilithError):  # a committed write must not fail just because its expiration date is unknown
-            return await self.expiration_of_upload((await self._buckets.find(bucket, call)).bucket, upload, call)
+            return await self.expiration_of_upload(await self._buckets.find_row(bucket, call), upload, call)
         return None
 
     async def _cached_rules(self, bucket: str, lifecycle: int, call: Call) -> Rules | None:

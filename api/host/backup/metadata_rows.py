@@ -14,8 +14,8 @@ from cluster.planner.model import BucketUsage
 from cluster.sorted_records import SortedLookup, SortedRecords
 from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme, parse_scheme
 from metaraft.protocol.queries.chunks import ChunkReferences, FindChunks, ListedChunk
+from metaraft.query.buckets import bucket_usage
 from metaraft.query.chunks import all_chunk_references, find_chunks
-from metaraft.query.frequent import bucket_usage
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_stripe, rows_with_prefix, schemes_with_chunk_rows
 from metaraft.rows.schema import Kind, Reader, bucket_setting_key, space_key

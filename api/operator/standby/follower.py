@@ -58,7 +58,7 @@ from metaraft.protocol.commands.standbys import FenceCluster
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.standbys import LogRequest, StandbyReport, hash_standby_secret
-from metaraft.query.frequent import bucket_usage
+from metaraft.query.buckets import bucket_usage
 from metaraft.raft.history import Landmark, histories_conflict
 from metaraft.raft.log import Entry
 from metaraft.recovery.changes import ChangeLister

@@ -42,7 +42,9 @@ def check_tags(tags: dict[str, str], tags_max: int) -> dict[str, str]:
 
 
 def _has_only_allowed_characters(text: str) -> bool:
-    return all(character in _PUNCTUATION or unicodedata.category(character)[0] in _CATEGORIES for character in text)
+    return text.isalnum() or all(
+        character in _PUNCTUATION or unicodedata.category(character)[0] in _CATEGORIES for character in text
+    )
 
 
 def _invalid_tag_error(what: str, text: str, length: str) -> Refused:

@@ -65,8 +65,9 @@ def test_a_writer_awaits_pages_without_the_gil_before_it_copies_them(database, m
     assert len({*copied}) >= 3  # the leaf and its neighbours
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_writers_and_readers_agree_with_rows_in_memory(database, seed):
+@pytest.mark.parametrize(("seed", "known_values_max"), [(0, 0), (1, 20), (2, 256)])
+def test_writers_and_readers_agree_with_rows_in_memory(database, seed, known_values_max):
+    database.tree.known_values_max = known_values_max
     random, model = Random(seed), MemoryRows()
     keys = [bytes([kind, number]) + tail for kind in (1, 2, 3) for number in range(25) for tail in (b"", b"\0")]
 
@@ -92,6 +93,8 @@ def test_writers_and_readers_agree_with_rows_in_memory(database, seed):
                     getattr(rows, write)(key, *values)
             assert ([*writer.scan(b"\1", b"l")], writer.set_hash) == (model.items(), model.set_hash)
         database.read(compare)
+        database.read(compare)
+        assert bool(known_values_max) <= database.read(lambda rows: len(rows.pages.known_values)) <= known_values_max
 
 
 @pytest.mark.parametrize(

@@ -55,12 +55,12 @@ _ESCAPES = {"$": "$", "v": r"\u000b"}
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A condition on a field. `field` is in lower case, `text` is the condition as S3's errors show it."""
+    """A condition on a field. `field` is in lower case, `source` is the list that S3's errors show."""
 
     operator: Literal["eq", "starts-with"]
     field: str
     value: str
-    text: str
+    source: list[Any]
 
     def is_satisfied_by(self, fields: Mapping[str, str]) -> bool:
         """Return whether the form fields satisfy the condition. An empty `starts-with` prefix allows any value, and
@@ -124,7 +124,7 @@ class Policy:
         given = {**fields, "bucket": bucket}
         for condition in self.conditions:
             if not condition.is_satisfied_by(given):
-                raise _condition_failed_error(condition.text)
+                raise _condition_failed_error(_format_condition(condition.source))
         named = {condition.field for condition in self.conditions}
         extra = sorted(name for name in given if name not in named and not _is_field_exempt_from_conditions(name))
         if extra:
@@ -182,7 +182,8 @@ def read_json(text: str) -> Any:
             depth -= 1
             if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
                 pieces.pop()
-        pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
+        is_escaped = piece[0] == '"' and "\\" in piece
+        pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if is_escaped else piece)
     value = json.loads(
         " ".join(pieces), object_pairs_hook=reject_repeated_fields, parse_constant=_refuse_non_json_constant
     )
@@ -222,7 +223,7 @@ def _parse_exact_match(value: dict[str, Any]) -> Condition:
     ((name, wanted),) = value.items()
     if not isinstance(wanted, str):
         raise _invalid_policy_error("Invalid Simple-Condition: value must be a string.")
-    return Condition("eq", name.lower(), wanted, _format_condition(["eq", f"${name}", wanted]))
+    return Condition("eq", name.lower(), wanted, ["eq", f"${name}", wanted])
 
 
 def _parse_list_condition(value: list[Any], operator: str, operands: Sequence[Any]) -> Condition | SizeRange:
@@ -237,7 +238,7 @@ def _parse_list_condition(value: list[Any], operator: str, operands: Sequence[An
         raise _invalid_policy_error("Invalid JSON.")
     if not first.startswith("$"):
         raise _condition_failed_error(_format_condition(value))
-    return Condition("eq" if operator == "eq" else "starts-with", first[1:].lower(), second, _format_condition(value))
+    return Condition("eq" if operator == "eq" else "starts-with", first[1:].lower(), second, value)
 
 
 def _parse_size_limit(value: Any, condition: list[Any]) -> int:

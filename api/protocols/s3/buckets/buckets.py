@@ -192,7 +192,7 @@ class BucketHandlers:
         return xml_response(xml.document("LocationConstraint", [xml.escape(constraint)]))
 
     async def _find_bucket(self, request: S3Request) -> Bucket:
-        return (await self.buckets.find(request.bucket, request.call)).bucket
+        return await self.buckets.find_row(request.bucket, request.call)
 
     # ---- versioning
 

@@ -5,7 +5,7 @@ missing delimiter is omitted. Source: S3 API reference, ListObjects, ListObjects
 ListMultipartUploads.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from itertools import repeat
 
@@ -32,7 +32,7 @@ def write_objects_v1(
     request: S3Request, parameters: ListParameters, marker: str, page: ObjectsFound, next_marker: str | None
 ) -> bytes:
     """Return the `ListBucketResult` document of ListObjects."""
-    owner = _cached_owner_formatter(request.call.principal)
+    owner = partial(owner_element, caller=request.call.principal)
     inner = [
         xml.element("Name", request.bucket),
         parameters.element("Prefix", parameters.prefix),
@@ -55,7 +55,9 @@ def write_objects_v2(
     """Return the `ListBucketResult` document of ListObjectsV2. `extra_elements` is either empty or has additional XML
     for each entry."""
     query = request.query
-    owner = _cached_owner_formatter(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
+    owner = (
+        partial(owner_element, caller=request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
+    )
     inner = [
         xml.element("Name", request.bucket),
         parameters.element("Prefix", parameters.prefix),
@@ -82,7 +84,7 @@ def write_versions(
 ) -> bytes:
     """Return the `ListVersionsResult` document. Versions whose revision is in `unreadable` get an `Unreadable` element,
     which is a Trilith extension."""
-    owner = _cached_owner_formatter(request.call.principal)
+    owners = {name: owner_element(name, request.call.principal) for name in {one.owner for one in found.versions}}
     restore = _restore_status_formatter(request)
     next_markers = ""
     if found.next_after is not None:
@@ -96,7 +98,7 @@ def write_versions(
         next_markers,
         _paging_elements(parameters, "MaxKeys", truncated=found.next_after is not None),
         *[
-            _version_element(parameters, listed, owner(listed.owner), restore, unreadable, more)
+            _version_element(parameters, listed, owners[listed.owner], restore, unreadable, more)
             for listed, more in zip(found.versions, extra_elements or repeat(""), strict=False)
         ],
         _common_prefix_elements(parameters, found.prefixes),
@@ -153,12 +155,6 @@ def _part_element(head: PartHead, *, with_etag: bool) -> str:
     )
 
 
-def _cached_owner_formatter(caller: Principal) -> Callable[[str], str]:
-    """Return a function that converts an owner id to its `Owner` element. Results are cached, because a page has few
-    owners."""
-    return cache(partial(owner_element, caller=caller))
-
-
 def _paging_elements(parameters: ListParameters, limit_name: str, *, truncated: bool) -> str:
     delimiter = parameters.element("Delimiter", parameters.delimiter or None)
     encoding = xml.optional_element("EncodingType", parameters.encoding)
@@ -167,9 +163,15 @@ def _paging_elements(parameters: ListParameters, limit_name: str, *, truncated: 
     )
 
 
-def _common_prefix_elements(parameters: ListParameters, prefixes: Iterable[str]) -> str:
-    text = parameters.text
-    return "".join([f"<CommonPrefixes><Prefix>{text(prefix)}</Prefix></CommonPrefixes>" for prefix in prefixes])
+def _common_prefix_elements(parameters: ListParameters, prefixes: Sequence[str]) -> str:
+    return "".join(
+        [f"<CommonPrefixes><Prefix>{one}</Prefix></CommonPrefixes>" for one in _encode_all(parameters, prefixes)]
+    )
+
+
+def _encode_all(parameters: ListParameters, texts: Sequence[str]) -> Sequence[str]:
+    """Encode texts as the client requested. One call shows whether any needs it, which is rare."""
+    return texts if parameters.text(joined := "".join(texts)) == joined else [*map(parameters.text, texts)]
 
 
 def _restore_status_formatter(request: S3Request) -> Callable[[int], str]:
@@ -185,7 +187,7 @@ def _restore_status_formatter(request: S3Request) -> Callable[[int], str]:
         end = xml.element("RestoreExpiryDate", iso_time(until_ms))
         return xml.group("RestoreStatus", xml.boolean_element("IsRestoreInProgress", False), end)
 
-    return cache(element)
+    return element
 
 
 def _contents_elements(
@@ -197,9 +199,7 @@ def _contents_elements(
 ) -> str:
     """Return the `Contents` elements of a page. For speed, values that objects share (times, owners) are formatted once
     per page."""
-    keys = [listed.key for listed in objects]
-    if parameters.text(joined := "".join(keys)) != joined:
-        keys = [parameters.text(key) for key in keys]
+    keys = _encode_all(parameters, [listed.key for listed in objects])
     times = {second: iso_time_in_seconds(second * 1000) for second in {listed.created_ms // 1000 for listed in objects}}
     owners = {name: owner(name) for name in {listed.owner for listed in objects}}
     return "".join(

@@ -1,7 +1,6 @@
 """The description of one S3 operation, which is a row of the table in `api.protocols.s3.protocol.operations`."""
 
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from typing import Literal
 
 type Target = Literal["service", "bucket", "object"]
@@ -45,4 +44,7 @@ class Operation:
     def matching_header_pattern(self, header: str) -> str | None:
         """Return the pattern in `understood` (the headers that the operation acts on) that matches a header name, or
         None."""
-        return next((word for word in self.understood if fnmatchcase(header, word)), None)
+        for word in self.understood:
+            if word == header or (word[-1] == "*" and header.startswith(word[:-1])):
+                return word
+        return None

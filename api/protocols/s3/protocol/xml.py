@@ -9,8 +9,9 @@ Namespaces are ignored.
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from xml.parsers import expat
+
+import msgspec
 
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
@@ -40,7 +41,7 @@ _REFERENCES = {"<": "&lt;", ">": "&gt;", "&": "&amp;", '"': "&quot;"}
 
 def escape(text: str) -> str:
     """Escape text for use as the content of an XML element."""
-    return _SPECIAL.sub(_character_reference, text)
+    return text if text.isalnum() else _SPECIAL.sub(_character_reference, text)
 
 
 def replace_invalid_characters(text: str) -> str:
@@ -83,14 +84,13 @@ def document(root: str, inner: Iterable[str], *, namespace: bool = True) -> byte
     return f"{DECLARATION}<{root}{attribute}>{''.join(inner)}</{root}>".encode()
 
 
-@dataclass(slots=True)
-class Node:
+class Node(msgspec.Struct):
     """A parsed XML element: its name without the namespace, its own text, and its children in order."""
 
     name: str
     text: str = ""
-    children: list[Node] = field(default_factory=list)
-    attributes: dict[str, str] = field(default_factory=dict)
+    children: list[Node] = []
+    attributes: dict[str, str] = {}
 
     def find(self, name: str) -> Node | None:
         """Return the first child with this name, or None."""
@@ -190,9 +190,9 @@ class _TreeBuilder:
             raise malformed_error(f"the document has more than {ELEMENTS_MAX} elements")
         if len(self._open) >= DEPTH_MAX:
             raise malformed_error(f"the document is nested more than {DEPTH_MAX} elements deep")
-        node = Node(
-            _strip_namespace(name), attributes={_strip_namespace(key): value for key, value in attributes.items()}
-        )
+        if attributes:
+            attributes = {_strip_namespace(key): value for key, value in attributes.items()}
+        node = Node(_strip_namespace(name), "", [], attributes)
         if self._open:
             self._open[-1][0].children.append(node)
         else:
