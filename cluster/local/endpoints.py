@@ -42,7 +42,8 @@ class NotReadyReasons(msgspec.Struct, frozen=True):
 
 
 class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """URLs of the object port and of the operator port; empty on a host without an API."""
+    """URLs of the object port and of the operator port; empty on a host without an API. `missing` says why the
+    host is not ready."""
 
     object: str
     operator: str

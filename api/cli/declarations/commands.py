@@ -96,8 +96,9 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
       allow, block_writes, region, bandwidth, addressing, session_token,
       allow_loss
 
-    A group, role or policy of another account is named "ACCOUNT/NAME". A target gets no test event, and a signing
-    secret that the cluster generates is not printed.
+    A user belongs to the root key's account by default, and has only the permissions that you grant. A group, role or
+    policy of another account is named "ACCOUNT/NAME". A target gets no test event, and a signing secret that the
+    cluster generates is not printed.
 
     `trilith up --apply` and `server --apply` apply the file before they are ready, and exit if it is refused. With
     `autojoin`, each host applies it once all hosts have joined, and retries every 30 seconds. Programs can send the

@@ -80,8 +80,8 @@ def save(
     backup to a folder runs on any host that finds the earlier runs there. A failed one is retried after a minute, and
     then less often, up to once an hour.
 
-    In a bucket with object lock, old runs stay until their retention ends. A bucket lock of R2 or a retention policy of
-    Google works too, but protects each file only from the day of its upload.
+    In a bucket with object lock, old runs stay until their retention ends, which is not a failure. A bucket lock of R2
+    or a retention policy of Google works too, but protects each file only from the day of its upload.
 
     Exit code 8: the backup was saved, but it has no password, or objects that the cluster has lost are missing from it,
     or old runs could not be removed, or files could not be locked.

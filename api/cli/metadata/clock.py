@@ -25,7 +25,7 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
     Time that passed while the whole cluster was down does not count towards retention, because the cluster cannot
     distinguish downtime from a wrong clock. Check the clock, then use --confirm to make that time count. Object expiry
     trusts a synchronized clock automatically after a downtime of up to ten days. With the setting
-    clock.trust_synchronized, all downtime counts once the clock is synchronized.
+    clock.trust_synchronized, all downtime counts once the clock is synchronized. `timedatectl` shows whether it is.
 
     Schedules, scrubs, garbage collection and expiring keys always count a downtime. The time since a restored backup is
     a downtime too. Objects that were written under a wrong clock keep their dates, but lifecycle rules use their true

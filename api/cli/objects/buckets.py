@@ -269,8 +269,8 @@ def set_bucket(name: str, plan: bool, cluster: SelectedCluster, as_json: bool, *
     s3:PutReplicationConfiguration, and for the compression of encrypted objects also s3:PutEncryptionConfiguration.
 
     A copy of an object is compressed only if its source is, unless the bucket has --compress --existing. Existing
-    objects with SSE-C cannot be rewritten. --encrypt --existing decompresses objects, unless the bucket has
-    --compress-encrypted.
+    objects with SSE-C cannot be rewritten. --no-compress-encrypted --existing decompresses the encrypted objects. So
+    does --encrypt --existing for those that it encrypts, unless the bucket has --compress-encrypted.
 
     --limit-bytes must be at least 64KiB. It counts uploads and downloads together, but not copies within the cluster,
     replication or edges. A new transfer gets SlowDown if the running ones are 10 seconds behind.

@@ -11,6 +11,8 @@ Rules:
 * If fewer than k fragments can be read, their disks are looked up again, and the read waits for the slow
   disks. After that, the read fails as described in `api.core.data.replica_reader`.
 * A window is released when the client pauses, because it holds a lot of memory.
+
+For a short range, a window transfers k times as many bytes as the client has requested.
 """
 
 from collections.abc import Awaitable, Callable

@@ -289,7 +289,8 @@ class HostFolder:
     def probe_drive(self) -> None:
         """Check that the drive is writable, without writing to it. Blocks while the drive's file system is frozen.
 
-        On a solid-state drive, which has no spin-down to disturb, the check also reads a file.
+        On a solid-state drive, which has no spin-down to disturb, the check also reads a file. A pool or a network
+        share is not read, because it may be on hard drives.
         """
         if self._scan.is_cancelled:  # such a drive is released in the same way as a failed drive
             raise OSError(errno.EROFS, "its replacement was cancelled")

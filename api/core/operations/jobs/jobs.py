@@ -175,8 +175,8 @@ class Jobs:
     async def _clone_bucket_command(self, scope: JobScope, call: Call) -> CreateBucket:
         """Return the command that creates the target bucket of a clone.
 
-        The clone gets the storage scheme and encryption of its source, so that no data has to move. It gets none of the
-        source's access rules.
+        The clone gets the storage scheme and encryption of its source, so that no data has to move. It compresses if
+        its source does, and gets none of the source's access rules.
         """
         buckets = self._access.buckets
         source = (await buckets.find(scope.bucket, call)).bucket
