@@ -1,4 +1,10 @@
-"""The background work that waits for `trilith resume` in a cluster that was restored, promoted or copied."""
+"""The background work that waits for `trilith resume` in a cluster that was restored, promoted or copied.
+
+* Replication, notifications, scheduled backups and the audit webhook would write to the targets of the original.
+* Garbage collection would delete files that a newer state of the metadata references.
+* Lifecycle rules, and the schedules and the expiry of snapshots, would remove the old data that the owner wants back.
+* Rewrites and inventory reports would use space that cannot be freed during the pause.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

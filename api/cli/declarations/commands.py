@@ -96,6 +96,11 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
       allow, block_writes, region, bandwidth, addressing, session_token,
       allow_loss
 
+    Most keys mean the same as the options of `trilith bucket set`, `lifecycle set` and `target add`. bucket_key is S3's
+    Bucket Key, block_customer_keys refuses SSE-C, and archive_small lets lifecycle rules move small objects to
+    archives. In an ACL, "*" is everybody. coded = "auto" keeps an existing coding. A CORS rule needs origins and
+    methods, and an inventory an id.
+
     A user belongs to the root key's account by default, and has only the permissions that you grant. A group, role or
     policy of another account is named "ACCOUNT/NAME". A target gets no test event, and a signing secret that the
     cluster generates is not printed.

@@ -109,6 +109,7 @@ def _escape_label_value(text: str) -> str:
 
 
 def _is_online(disk: ChunkdFacts) -> bool:
+    """Return whether a disk counts as an online drive. A failed or read-only disk is offline."""
     return disk.up and disk.state in ("ok", "full")
 
 
