@@ -1,4 +1,4 @@
-"""A member moves to another host, over TCP and under load, by docs/run/hosts.md and the printed commands."""
+"""A member moves to another host, over TCP and under load, by the help and the printed commands."""
 
 import json
 import os
@@ -40,7 +40,7 @@ def config() -> Iterator[Config]:
 
 
 def _new_host(config: Config) -> Path:
-    """A folder with what docs/run/hosts.md requires: `cluster.toml`, and of the keys only the member's own."""
+    """A folder with what the help requires: `cluster.toml`, and of the keys only the member's own."""
     here = Path(config.base)
     there = here.with_name("there")
     (there / "tls").mkdir(parents=True)
