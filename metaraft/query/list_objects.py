@@ -27,6 +27,7 @@ from metaraft.protocol.queries.objects import ListedObject, ListObjects, Objects
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, common_prefix_of_key, row_key_after_object, row_range_after_marker
 from metaraft.rows.lookups import decode_version, restores_end_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, prefix_range_end
+from metaraft.rows.verified_rows import VerifyingReader
 
 ENCODED_DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """The msgpack encoding of a `DeleteMarker`, for recognizing one without decoding the body."""
@@ -106,16 +107,21 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     bytes_left = PAGE_BYTES_MAX
     next_after = ""
     rows_read = 0
-    position = span.start
-    while (row := rows.first(position, span.stop)) is not None:
+    position, group = span.start, None
+    # Without versioning there are no delete markers, so a common prefix needs only the key of its row. One common
+    # prefix is usually followed by another.
+    skipping = rows if bucket.versioning == "off" and isinstance(rows, VerifyingReader) else None
+    while row := skipping.first(position, span.stop, True) if group and skipping else rows.first(position, span.stop):
         key = row[0][VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
         # Searching the bytes is faster than decoding them, and a common prefix needs nothing else from its row.
         is_marker = _MARKER_BYTES in row[1] and decode_version_head(row[1]).is_delete_marker
         full = len(objects) + len(prefixes) == limit or bytes_left <= 0
         if rows_read == rows_max or (full and not is_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
-        rows_read += 1
         group = common_prefix_of_key(key, prefix, delimiter) if delimiter else None
+        if group is None and not row[1]:
+            continue  # reads this row again, with its value
+        rows_read += 1
         position = prefix_range_end(base + group) if group and not is_marker else row_key_after_object(base, key)
         if is_marker:
             next_after = key.decode() + ("" if group is None else "\x00")

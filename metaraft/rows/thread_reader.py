@@ -35,8 +35,8 @@ class ThreadReader(VerifyingReader):
     _read_aheads: defaultdict[bytes, _ReadAhead] | None = None  # during a listing, by the end of each key range
 
     @override
-    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        if (row := super().first(start, stop)) is not None and self._read_aheads is not None:
+    def first(self, start: bytes, stop: bytes, skips_long: bool = False) -> tuple[bytes, bytes] | None:
+        if (row := super().first(start, stop, skips_long)) is not None and self._read_aheads is not None:
             self._read_ahead(self._read_aheads[stop], row[0], stop)
         return row
 

@@ -51,10 +51,10 @@ class _MergingReader(VerifyingReader):
         return self._changed.values[key] if key in self._changed.values else super().get(key)
 
     @override
-    def first(self, start: bytes, stop: bytes) -> _Row | None:
+    def first(self, start: bytes, stop: bytes, skips_long: bool = False) -> _Row | None:
         if written := next(self._changed.scan(start, stop), None):
             stop = written[0]
-        while start < stop and (row := super().first(start, stop)):
+        while start < stop and (row := super().first(start, stop, skips_long)):
             if row[0] not in self._changed.values:
                 return row
             start = row[0] + b"\0"

@@ -62,7 +62,8 @@ class VerifyingReader:
             known[key] = value
         return value
 
-    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+    def first(self, start: bytes, stop: bytes, skips_long: bool = False) -> tuple[bytes, bytes] | None:
+        """Return the first row in a range. With `skips_long`, a value that has pages of its own is returned empty."""
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
         page, pointers, high = self._seek(start)
@@ -73,6 +74,8 @@ class VerifyingReader:
         size, flags, key_bytes = _unpack_node(page, (at := pointers[0]) + _NODE_OFFSET)
         if (key := page[(at := at + KEY_OFFSET) : at + key_bytes]) >= stop:
             return None
+        if skips_long and flags:
+            return key, b""
         at += key_bytes + 1 & ~1
         stored = self._read_long_value(page[at : at + 8], size) if flags else page[at : at + size]
         if crc32c(key + stored) != CRC32C_RESIDUE:  # `verify_and_strip_checksum` is inlined for speed

@@ -10,6 +10,8 @@ import calendar
 import re
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Literal
 from wsgiref.handlers import format_date_time
@@ -27,6 +29,9 @@ CONDITION_HEADERS = ("if-match", "if-none-match", "if-modified-since", "if-unmod
 _LIST_ITEM = re.compile(r'(?:"[^"]*"|[^,])+')
 _TAG = re.compile(r'(W/)?"([^\x00-\x20"\x7f]*)"|([^\s",]+)')
 _DATE_FORMATS = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %d %H:%M:%S %Y")
+_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+_FIXED_DATE = re.compile(r"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun), (\d\d) (\w{3}) (\d{4}) (\d\d):(\d\d):(\d\d) GMT", re.ASCII)
+"""The first of the `_DATE_FORMATS`, which clients send. `strptime` would take a tenth of a conditional request."""
 
 
 def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
@@ -61,6 +66,12 @@ def parse_date_ms(value: str | None) -> int | None:
     invalid."""
     if value is None:
         return None
+    if fixed := _FIXED_DATE.fullmatch(value):
+        day, year, hour, minute, second = map(int, fixed.group(1, 3, 4, 5, 6))
+        with suppress(ValueError):
+            return (
+                int(datetime(year, _MONTHS.index(fixed[2]) + 1, day, hour, minute, second, 0, UTC).timestamp()) * 1000
+            )
     for form in _DATE_FORMATS:
         try:
             parsed = time.strptime(value.strip(), form)

@@ -1,6 +1,7 @@
 """Listings of current versions, compared with a plain model."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import msgspec
 import pytest
@@ -33,6 +34,7 @@ from tests.metaraft.query.listings import (
     some_prefixes,
     version,
 )
+from tests.metaraft.tracked_rows import Tracked, create
 
 
 def holding(keys: Sequence[str]) -> Metadata:
@@ -100,6 +102,19 @@ def test_pages_list_neither_older_versions_nor_deleted_keys(
     current = [key for key, deleted in dict(history).items() if not deleted]
     expected = [entry for entry in entries(current, prefix, delimiter) if entry[0].encode() > after.encode()]
     assert walk(metadata, prefix, delimiter, limit, rows_max, after) == expected
+
+
+@pytest.mark.parametrize(("limit", "rows_max"), [(1000, 1000), (2, 1000), (1000, 3)])
+def test_folders_between_objects_with_long_rows_are_listed_from_the_database_as_from_memory(tmp_path, limit, rows_max):
+    metadata, keys = with_bucket(), ["a/1", "a/2", "b", "c/1", "d/1", "e", "f", "g/1", "h/1", "i"]
+    for key in keys:
+        metadata.enter([envelope(put(key, bytes(10 if key[0] in "di" else 4096)), metadata.next_key(), START_MS + 1)])
+    create(tmp_path, metadata.rows.items())
+    with Tracked(tmp_path) as database:
+        for after in ("", *keys):
+            query = ListObjects("b", delimiter="/", after=after, limit=limit)
+            found = database.read(partial(ask, query=query, rows_max=rows_max))
+            assert found == metadata.ask(query, rows_max=rows_max)
 
 
 def test_a_page_that_ends_at_deleted_keys_does_not_lose_their_common_prefix() -> None:
