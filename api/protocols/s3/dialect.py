@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
+import trio
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call, sdk_invocation_id
@@ -217,6 +218,8 @@ class S3Dialect:
         if sender is None:
             sender = await parts.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
+        if request.is_staged:
+            await trio.lowlevel.cancel_shielded_checkpoint()
         if "" in request.headers.values():
             request = replace(request, headers=without_empty_headers(request.headers, request.method))
         query = parse_query(request.query) if request.query else {}
@@ -263,6 +266,8 @@ class S3Dialect:
                 await parts.originals.authorize_and_record_headers(admitted)
             if BATCH in headers:
                 return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
+        if request.is_staged:
+            await trio.lowlevel.cancel_shielded_checkpoint()
         try:
             response = await handler(admitted)
         except Refused as error:

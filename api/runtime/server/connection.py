@@ -6,9 +6,8 @@ after authentication and the check of conditions. For an empty body, `100 Contin
 because otherwise botocore 1.29 (Debian 12) misreads its next response. If a response is sent before the body has been
 read, the connection is closed.
 
-A busy process serves requests without a body in batches: it reads all of them, then handles all of them, and then sends
-all responses. The kernel and the clients then evict Python from the CPU caches less often, which saves a sixth of the
-time.
+A busy process serves reads in batches: it receives all of them, then handles all of them, then sends all responses, and
+then logs them. The code of each stage then stays in the CPU caches, which saves a sixth of the time.
 """
 
 import math
@@ -207,7 +206,7 @@ class Connection:
         # The request body has often arrived together with the headers.
         self._reads_left = 0 if head.expects_continue else _CONSECUTIVE_READS_MAX
         if (
-            head.length == 0
+            head.method in ("GET", "HEAD")
             and len(self.connections.open) >= _BATCH_CONNECTIONS_MIN
             and self._record_activity_and_check_busy()
         ):

@@ -46,7 +46,7 @@ _HIGH = re.compile(rb"[\x80-\xff]")
 _DIGITS = re.compile(rb"[0-9]{1,18}")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 _FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
-_NAME = itemgetter(0)
+_NAME, _VALUE = itemgetter(0), itemgetter(1)
 
 LOGGED_PATH_BYTES_MAX = 4096
 """The maximum length of a path in a log line or an error. It is enough for a bucket name and a percent-encoded key of
@@ -360,22 +360,21 @@ _REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
 def response_head(status: int, headers: Headers, date: str, *, close: bool) -> bytes:
     """Serialize the status line and the headers of a response. Raises AssertionError if a header contains CR, LF or
     NUL."""
-    own = (("date", date), ("connection", "close")) if close else (("date", date),)
-    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _REASONS.get(status, b""), header_lines((*headers, *own)))
+    headers += (("date", date), ("connection", "close")) if close else (("date", date),)
+    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _REASONS.get(status, b""), header_lines(headers))
 
 
 def header_lines(headers: Headers) -> bytes:
     """Serialize headers as lines. Raises AssertionError if a header contains CR, LF or NUL, which would be a bug in
     Trilith."""
-    names, values = zip(*headers, strict=True) if headers else ((), ())
-    lines = (_header_lines_template(names) % values).encode()
+    lines = (_header_lines_template(*map(_NAME, headers)) % tuple(map(_VALUE, headers))).encode()
     if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
         raise AssertionError("a response header contains CR, LF or NUL")
     return lines
 
 
 @lru_cache(maxsize=64)
-def _header_lines_template(names: tuple[str, ...]) -> str:
+def _header_lines_template(*names: str) -> str:
     """Return a format string for header lines with these names, with `%s` for each value.
 
     In S3 responses, the names are spelled as Amazon S3 spells them: standard names are capitalized, and `x-` names are

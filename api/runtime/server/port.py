@@ -50,6 +50,9 @@ _BATCHED_BYTES_MAX = 8 * 1024
 """The largest response that may be held back until the other requests that were read in the same batch are handled. No
 memory budget accounts for such responses, so they must be small."""
 
+_STAGED_REQUESTS_MIN = 4
+"""The number of other requests in progress from which a write runs in stages (`Request.is_staged`)."""
+
 _NO_PROXIES = TrustedProxies(())
 
 _log = get_logger("http")
@@ -202,6 +205,7 @@ class ObjectPort:
             exchange.peer,
         )
         request: Request | None = None
+        waits_for_batch = False
         span = (
             None
             if self._spans is None
@@ -222,6 +226,8 @@ class ObjectPort:
             if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
                 await ticket.admit()  # the request has no slot yet, because its credentials were wrong or unchecked
             await reply.send(response)
+            del response
+            waits_for_batch = exchange.is_batched or request.is_staged
         except TrilithError as error:
             await self._send_error_response(reply, error)
         except ClientGone:
@@ -240,6 +246,8 @@ class ObjectPort:
             current_ticket.set(None)
             current_caller.set(BACKGROUND_CALLER)
             status, code, seconds = reply.status, reply.code, exchange.now() - began
+            if waits_for_batch:
+                await trio.lowlevel.cancel_shielded_checkpoint()
             self._counters.record_request(
                 log_fields.operation, status, code, reply.started_at and reply.started_at - began, seconds
             )
@@ -309,6 +317,7 @@ class ObjectPort:
             tls,
             "",
             claimed,
+            method not in ("GET", "HEAD") and self.request_slots.slots.taken >= _STAGED_REQUESTS_MIN,
         )
 
 
