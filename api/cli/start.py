@@ -1,5 +1,7 @@
 """Starts the `trilith` command, and decides how it imports its modules (`cluster.imports`)."""
 
+import atexit
+import gc
 import sys
 
 from cluster.imports import import_server_core
@@ -18,4 +20,7 @@ def run_command() -> None:
         import_server_core()
         main()
     else:
+        # Collections during the imports and at the exit would take a fifth of the time of a short command.
+        gc.set_threshold(20_000)
+        atexit.register(gc.freeze)
         run_like_a_command(lambda: main())  # noqa: PLW0108 - passing `main` would import it before the mode is set

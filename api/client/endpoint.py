@@ -147,8 +147,11 @@ def _has_default_cluster_folder() -> bool:
 
     Outside Linux, `./data` is ignored, because it can only be a container's volume.
     """
-    default = cluster_folder(Path(DEFAULT_DIRECTORY))
-    return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(default / FILE_NAME))
+    if os.environ.get("TRILITH_DIR"):
+        return True
+    # The folder is checked first, because the rest imports the modules of a host's configuration.
+    default = Path(DEFAULT_DIRECTORY)
+    return IS_LINUX and os.path.exists(default) and os.path.exists(cluster_folder(default) / FILE_NAME)
 
 
 def _needs_shell_error(profile: str) -> Refused:
