@@ -4,17 +4,20 @@ import contextlib
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
+from typing import Any
+lazy import zlib
 
 import click
 
 from api.client.progress import escape_for_terminal
-from api.client.terminal import exit_code, print_json, print_message, progress_meter
+from api.client.terminal import exit_code, format_json, print_json, print_message, progress_meter
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
 from cluster.volumes import Capacity
 
 __all__ = [
+    "JsonList",
     "SkippedObjects",
     "affects_one_object",
     "confirm",
@@ -25,6 +28,8 @@ __all__ = [
     "print_message",
     "progress_meter",
 ]
+
+_PAGE_LENGTH = 1000
 
 _PER_OBJECT_ERROR_CODES = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
 """The codes of Unavailable errors that affect only one object, so that a command can skip that object. After other
@@ -70,6 +75,31 @@ class SkippedObjects:
             sys.exit(CommandExit.INCOMPLETE)
 
 
+class JsonList:
+    """The entries of a long list in a JSON document, which are kept as compressed text until they are printed."""
+
+    def __init__(self, entries: Iterable[object] = ()) -> None:
+        self._pages: list[bytes] = []
+        self._last_page: list[object] = []
+        for entry in entries:
+            self.append(entry)
+
+    def append(self, entry: object) -> None:
+        if len(self._last_page) == _PAGE_LENGTH:
+            text = format_json([self._last_page])  # nested, so that it is indented like the value of a field
+            self._pages.append(zlib.compress(text.removeprefix(b"[\n  [").removesuffix(b"\n  ]\n]") + b",", 1))
+            self._last_page = []
+        self._last_page.append(entry)
+
+    def print_as(self, field: str, other_fields: dict[str, Any]) -> None:
+        """Print a document with the entries in its first field, as `print_json` would."""
+        before, bracket, after = format_json({field: self._last_page} | other_fields).partition(b"[")
+        click.echo(before + bracket, nl=False)
+        for page in self._pages:
+            click.echo(zlib.decompress(page), nl=False)
+        click.echo(after)
+
+
 def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") -> None:
     """Ask the user to confirm the action that the command has just described.
 
@@ -84,7 +114,7 @@ def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") ->
 
 def print_lines(lines: Iterable[str]) -> None:
     """Print many lines to standard output, with one write for each thousand."""
-    for some in batched(lines, 1000, strict=False):
+    for some in batched(lines, _PAGE_LENGTH, strict=False):
         click.echo("\n".join(some))
 
 

@@ -53,11 +53,16 @@ def progress_meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Pr
 
 def print_json(value: Any) -> None:
     """Print a JSON document in UTF-8, whatever the terminal's encoding. Non-UTF-8 bytes of file names are escaped."""
+    click.echo(format_json(value))
+
+
+def format_json(value: Any) -> bytes:
+    """Return the text that `print_json` prints."""
     try:
         document = msgspec.json.encode(value)
     except UnicodeEncodeError:
         document = msgspec.json.encode(_escape_invalid_utf8(msgspec.to_builtins(value)))
-    click.echo(printable_json(msgspec.json.format(document)))
+    return printable_json(msgspec.json.format(document))
 
 
 def _escape_invalid_utf8(value: Any) -> Any:

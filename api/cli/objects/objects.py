@@ -36,7 +36,7 @@ from api.cli.options import (
     version_option,
     warn,
 )
-from api.cli.output import SkippedObjects, print_json, print_lines, print_message, progress_meter
+from api.cli.output import JsonList, SkippedObjects, print_json, print_lines, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_object_name
 from api.client import comparison, names
 from api.client.endpoint import find_connection_settings
@@ -203,7 +203,7 @@ class Results:
     def __init__(self, line: Callable[[dict[str, Any]], str], *, as_json: bool, quiet: bool, plan: bool) -> None:
         self._line, self._as_json, self._quiet, self._plan = line, as_json, quiet, plan
         self._lines: list[str] = []
-        self._documents: list[dict[str, Any]] = []
+        self._documents = JsonList()
         self.notices: list[str] = []
         self.skipped = SkippedObjects()
 
@@ -229,7 +229,7 @@ class Results:
         """Print the JSON document, with the transfers in `field`. Exit with INCOMPLETE if anything was skipped."""
         if self._as_json:
             failed = {"failed": self.skipped.as_json()} if are_several else {}
-            print_json({field: self._documents} | more | failed | ({"dry_run": True} if self._plan else {}))
+            self._documents.print_as(field, more | failed | ({"dry_run": True} if self._plan else {}))
         self.skipped.exit_if_any_skipped()
 
 

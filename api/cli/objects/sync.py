@@ -50,7 +50,7 @@ from api.cli.objects.sync_safeguards import (
 )
 from api.cli.objects.transfers import Transfers, delete_objects, jobs_option, quiet_option
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
-from api.cli.output import SkippedObjects, print_json, print_lines, print_message, progress_meter
+from api.cli.output import JsonList, SkippedObjects, print_lines, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
 from api.client import comparison, names
 from api.client.endpoint import find_connection_settings
@@ -183,9 +183,9 @@ def sync(
     finally:
         print_lines(() if as_json or quiet else _sync_result_lines(result, plan=plan))
     if as_json:
-        changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
+        changes = JsonList({"action": action, "name": name, "size": size} for action, name, size in result.done)
         failed = result.skipped.as_json()
-        print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": plan})
+        changes.print_as("changes", {"unchanged": result.unchanged, "failed": failed, "dry_run": plan})
     elif not quiet:
         print_message(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
     result.skipped.exit_if_any_skipped()

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from api.cli.main import main
 from api.cli.options import json_option
-from api.cli.output import print_json, print_message, progress_meter
+from api.cli.output import JsonList, print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
 from api.client.terminal import exit_code, exit_on_error, unwrap_interrupt
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
@@ -202,3 +202,12 @@ def test_a_command_needs_no_code_of_its_own_to_report_an_error(tmp_path):
     done = CliRunner().invoke(main, ["openapi", "rest", "--dir", str(tmp_path)])
     assert isinstance(done.exception, SystemExit)
     assert done.stderr.startswith("trilith: ")
+
+
+@pytest.mark.parametrize("count", [0, 1, 1000, 1001, 2500])
+def test_a_long_json_list_is_printed_like_any_other(count, capsysbinary):
+    entries = [{"name": f"[é\x1b\udcff{number}", "more": [[]]} for number in range(count)]
+    print_json({"all": entries, "failed": []})
+    expected = capsysbinary.readouterr().out
+    JsonList(entries).print_as("all", {"failed": []})
+    assert capsysbinary.readouterr().out == expected
