@@ -23,6 +23,7 @@ from chaos.bench.large_database import leader_slot
 from chaos.bench.leader import thread_cpu_times_ns
 from chaos.bench.throughput import connected_to_members
 from chaos.harness.processes import ClusterProcesses
+from cluster.feature_level import LEVEL, LEVEL_MIN
 from cluster.limits import KIB, Timings
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.ports import free_loopback_ports
@@ -149,7 +150,7 @@ class _MembersOnlyCluster:
         folder /= f"{'release' if source else 'own'}-{path}"
         port, admin_port = free_loopback_ports(2)
         shape = ClusterOptions(chunkds=1, transport="tcp", port=port, admin_port=admin_port)
-        initialize_cluster(folder, shape, timings=_LONG_TIMEOUTS)
+        initialize_cluster(folder, shape, timings=_LONG_TIMEOUTS, founding_level=LEVEL_MIN if source else LEVEL)
         self.roles = ClusterProcesses(folder)
         self._wrap = ["env", f"PYTHONPATH={source}"] if source else []
         self._wrap += [sys.executable, "-P", "-c", _FORCE_CODE_PATH_SCRIPT, path]
