@@ -5,10 +5,11 @@ from typing import ClassVar
 import msgspec
 
 
-class Command[R](msgspec.Struct, frozen=True):
+class Command[R](msgspec.Struct, frozen=True, omit_defaults=True):
     """The base class of commands, which change the metadata. `R` is the type of the result if the command succeeds.
 
     Each command must declare `level_min`, `heavy` and `grows`, because no default is right for all commands.
+    Fields with their default values are not sent, so the default of a released field must never change.
     """
 
     level_min: ClassVar[int]

@@ -245,7 +245,7 @@ def test_envelopes_are_logged_in_the_bytes_in_which_they_came() -> None:
 
 def test_unknown_fields_of_a_long_envelope_are_dropped_because_they_could_be_nested_too_deep() -> None:
     commits = ProposalQueue(Limits())
-    known = envelope()
+    known = encode(msgspec.msgpack.decode(envelope(), type=Envelope))
     assert known[0] == 0x9A, "an array of ten"
     nested = b"\x9b" + known[1:] + b"\x91" * REENCODE_BYTES_MIN + b"\xc0"
     assert add(commits, nested).open
