@@ -114,9 +114,9 @@ _SYNCS_PER_COMMIT_MAX = 4
 """When the disk's sync time is estimated, a database commit counts as one sync for each group of log entries in it, but
 as at most this many syncs."""
 
-_SOLE_VOTER_OPEN_FACTOR = 3
-"""How many times longer the database transaction stays open on a cluster's only voter than on other leaders, because
-each of its commits also costs thread switches."""
+_LONG_OPEN_FACTOR = 4
+"""How many times longer a transaction stays open after a large one, or on a cluster's only voter. The commands of a
+large transaction share many pages, and each commit of an only voter also costs thread switches."""
 
 _OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders, SetTags, SetAcl, CreateUpload, AbortUpload})
 
@@ -293,7 +293,7 @@ class Applier:
         self._proposed = proposed
         self._open: _Transaction | None = None  # the event loop's transaction, while it stays open for more entries
         self._is_alone = is_alone
-        self._was_large = False  # True if the last transaction on the event loop was large
+        self._was_large = False  # True if the last transaction was large
         self._on_full = on_full
         self._commit = partial(watched, database.commit)
         self._may_block = may_block
@@ -430,16 +430,16 @@ class Applier:
         entries, size, work = self._read_entries_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
         stays_open = work in _STAYING_OPEN and self._may_keep_transaction_open()
+        is_alone = self._is_alone()
+        factor = _LONG_OPEN_FACTOR if is_alone or self._was_large else 1
         if self.readable == self.applied and self._is_on_hard_drive():  # the two differ after a failed checkpoint
             await self._apply_until_checkpoint(entries, transaction)
         elif work in _IN_THREAD or self._pages.is_cold or not (self.latency.is_fast and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
             report = partial(on_loop, self._report_results)
-            await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
+            await in_thread(self._apply_in_thread, entries, transaction, report, stays_open * factor * self._open_s)
         else:
-            is_alone = self._is_alone()
             thread = self._database.begin_in_thread() if is_alone or (stays_open and self._was_large) else None
-            factor = _SOLE_VOTER_OPEN_FACTOR if is_alone else 1
             self._report_results(entries, self._execute(entries))
             if stays_open and self._execute_newly_committed_entries(transaction, self._report_results):
                 await self._keep_transaction_open(transaction, factor * self._open_s)
@@ -447,13 +447,12 @@ class Applier:
             commit = partial(
                 self.latency.call_and_measure, self._commit, min(transaction.slices, factor * _SYNCS_PER_COMMIT_MAX)
             )
-            self._was_large = transaction.size >= LARGE_TRANSACTION_BYTES_MIN
             if thread is None:
                 commit()
-            elif not thread.call_with_short_wait(commit, blocks=not self._was_large):
+            elif not thread.call_with_short_wait(commit, blocks=transaction.size < LARGE_TRANSACTION_BYTES_MIN):
                 with trio.CancelScope(shield=True):
                     await thread.wait()
-        self.applied = transaction.last
+        self.applied, self._was_large = transaction.last, transaction.size >= LARGE_TRANSACTION_BYTES_MIN
         self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)
         if self._disk_full:
@@ -592,10 +591,10 @@ class Applier:
         return False
 
     def _apply_in_thread(
-        self, entries: Sequence[Entry], transaction: _Transaction, report: _ReportResults, *, stays_open: bool
+        self, entries: Sequence[Entry], transaction: _Transaction, report: _ReportResults, open_s: float
     ) -> None:
         report(entries, self._execute_in_thread(entries))
-        until = time.monotonic() + self._open_s
+        until, stays_open = time.monotonic() + open_s, True
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()
             if stays_open := self._execute_newly_committed_entries(transaction, report, is_in_thread=True):
