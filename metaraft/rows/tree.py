@@ -10,7 +10,6 @@ import ctypes
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
-from hashlib import sha256
 
 import lmdb
 
@@ -50,8 +49,6 @@ BRANCHES_CACHED_MAX = 1024
 MB."""
 
 _SEARCHES_BEFORE_PARSING = 16  # parsing all keys of a branch page costs about as much as this many searches
-
-_GIL_RELEASE_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
 
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python's only way to get the address of a read-only memoryview
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
@@ -172,6 +169,7 @@ class Tree:
         self.env, info = env, env.info()
         self.page_bytes, self.address = env.stat()["psize"], info["map_addr"]
         self.map = memoryview((ctypes.c_char * info["map_size"]).from_address(self.address)).cast("B")
+        self._discarded = ctypes.create_string_buffer(self.page_bytes)
         self._branches: dict[int, BranchPage] = {}  # cache of parsed branch pages, keyed by page number
         # Verify the map's address, because LMDB reports the address in the file's header if that field is not zero.
         with env.begin(buffers=True) as txn:
@@ -263,11 +261,10 @@ class Tree:
         return sorted(found)
 
     def preload_page(self, number: int, last_page: int) -> None:
-        """Load a page into the page cache without blocking other threads. Hashing a part of the page does that, because
-        hashlib releases the GIL."""
-        if number <= last_page:
-            at = number * self.page_bytes
-            sha256(self.map[at : at + self.page_bytes - _GIL_RELEASE_BYTES])
+        """Load a page into the page cache without blocking other threads. Copying the page with ctypes does that,
+        because ctypes releases the GIL."""
+        if number <= last_page and (at := number * self.page_bytes) < len(self.map):
+            ctypes.memmove(self._discarded, self.address + at, self.page_bytes)
 
     def place_of(self, number: int) -> memoryview:
         """Return the part of the memory map that has a page. `copy.startswith(place)` compares it with a copy."""

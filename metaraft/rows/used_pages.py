@@ -7,11 +7,23 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
+from ctypes import addressof, c_char, memmove
+from itertools import chain
+from operator import attrgetter
 
+import msgspec
 from awscrt.checksums import crc64nvme
 
 from metaraft.rows.page_checksums import CHECKSUM_MASK
-from metaraft.rows.tree import KEY_OFFSET, LOWER_WORD, MAX_KEY, PAGE_HEADER, POINTERS_WORD, UPPER_WORD
+from metaraft.rows.tree import (
+    KEY_OFFSET,
+    LOWER_WORD,
+    MAX_KEY,
+    PAGE_HEADER,
+    POINTERS_WORD,
+    UPPER_WORD,
+    damaged_page_error,
+)
 from metaraft.rows.verified_pages import Commit, VerifiedBranch, VerifiedPages, VerifiedTree
 
 UNSPILLED_PAGES_MAX = 120_000
@@ -19,21 +31,27 @@ UNSPILLED_PAGES_MAX = 120_000
 them to the file before the commit, and reads them from there."""
 
 
-class Leaf:
+class Leaf(msgspec.Struct, eq=False, gc=False):
     """A verified leaf of a committed tree. It covers the keys from `low` to before `high`, and lies below `branches`.
 
-    LMDB continues a search for a key above `last` in the next leaf. `used` is the size of the leaf's rows in bytes.
+    LMDB continues a search for a key above `last` in the next leaf. `used` is at most the size of the leaf's rows in
+    bytes, and `free` at most the space that is left.
     """
 
-    __slots__ = ("branches", "high", "last", "low", "number", "used")
+    number: int
+    low: bytes
+    high: bytes
+    last: bytes
+    branches: tuple[VerifiedBranch, ...]
+    used: int
+    free: int
 
-    def __init__(
-        self, number: int, low: bytes, high: bytes, last: bytes, branches: list[VerifiedBranch], used: int
-    ) -> None:
-        self.number, self.low, self.high, self.last, self.branches, self.used = number, low, high, last, branches, used
 
+_NO_LEAF = Leaf(0, b"", b"", b"", (), 0, 0)
+_NUMBER, _BRANCHES = attrgetter("number"), attrgetter("branches")
 
-_NO_LEAF = Leaf(0, b"", b"", b"", [], 0)
+type _Path = tuple[bytes, bytes, tuple[VerifiedBranch, ...]]
+"""The key range of a branch page that lies directly above leaves, and all branches from the root down to it."""
 
 
 class UsedPages(VerifiedPages):
@@ -53,6 +71,10 @@ class UsedPages(VerifiedPages):
         self.changed_bytes = 0
         """The size of the rows that the transaction has written or deleted."""
         self._lows = [b""]
+        self._paths: list[_Path] = [(b"", b"", ())]
+        self._path_lows = [b""]
+        self._copy = bytearray(tree.page_bytes)
+        self._copy_address, self._words = addressof(c_char.from_buffer(self._copy)), memoryview(self._copy).cast("H")
         self._branches: dict[int, VerifiedBranch] = {}
         self._unconfirmed_pages: set[int] = set()
 
@@ -101,22 +123,14 @@ class UsedPages(VerifiedPages):
 
     def confirm(self, others: Iterable[int] = ()) -> None:
         """Verify once more the pages that were used since the last call, and the pages `others`."""
-        leaves, pages, file, size = (
-            self.unconfirmed_leaves,
-            self._unconfirmed_pages,
-            self.tree.map,
-            self.tree.page_bytes,
-        )
-        pages.update(others)
-        branches: set[VerifiedBranch] = set()
-        for leaf in leaves:
-            pages.add(leaf.number)
-            branches.update(leaf.branches)
-        for branch in branches:
+        leaves, pages = self.unconfirmed_leaves, self._unconfirmed_pages
+        file, size, checksums = self.tree.map, self.tree.page_bytes, self.commit.checksums
+        pages.update(others, map(_NUMBER, leaves))
+        for branch in {*chain(*{*map(_BRANCHES, leaves)})}:
             if not branch.page.startswith(branch.place):
                 pages.add(branch.number)
         for number in pages:
-            if crc64nvme(file[number * size : (number + 1) * size]) & CHECKSUM_MASK != self.commit.checksums[number]:
+            if crc64nvme(file[(at := number * size) : at + size]) & CHECKSUM_MASK != checksums[number]:
                 self.reject_page(number)
         pages.clear()
         leaves.clear()
@@ -124,17 +138,35 @@ class UsedPages(VerifiedPages):
 
     def _verify_path(self, limit: bytes) -> Leaf:
         """Verify and add the leaf for the keys just below `limit`."""
-        (depth, number, _), low, high, branches = self.commit.root, b"", MAX_KEY, []
-        for _ in range(depth - 1):
-            if (branch := self._branches.get(number)) is None or not branch.page.startswith(branch.place):
-                branch = self._branches[number] = self.read_branch(number)
-            branches.append(branch)
-            own_low, number, own_high = branch.child_below(limit)
+        low, high, branches = self._paths[bisect_left(self._path_lows, limit) - 1]
+        if limit > high:
+            low, high, branches = self._verify_branches(limit)
+        (_, number, last_page), page, words = self.commit.root, self._copy, self._words
+        if branches:
+            own_low, number, own_high = branches[-1].child_below(limit)
             low, high = own_low or low, own_high if own_high is not MAX_KEY else high
-        words = memoryview(page := self.read_page(number)).cast("H")
-        at = words[POINTERS_WORD + (words[LOWER_WORD] >> 1) - 1] + KEY_OFFSET
-        used = len(page) - PAGE_HEADER.size - words[UPPER_WORD] + words[LOWER_WORD]
-        leaf = Leaf(number, low, high, page[at : at + words[at - 2 >> 1]], branches, used)
+        if number > last_page:
+            raise damaged_page_error(number, "lies beyond the end of the file")
+        memmove(self._copy_address, self.tree.address + number * (size := len(page)), size)  # releases the GIL
+        if crc64nvme(page) & CHECKSUM_MASK != self.commit.checksums[number]:
+            self.reject_page(number)
+        at = words[POINTERS_WORD - 1 + ((lower := words[LOWER_WORD]) >> 1)] + KEY_OFFSET
+        used = size - PAGE_HEADER.size - words[UPPER_WORD] + lower
+        leaf = Leaf(number, low, high, bytes(page[at : at + words[at - 2 >> 1]]), branches, used, size - used)
         self._lows.insert(position := bisect_right(self._lows, low), low)
         self.leaves.insert(position, leaf)
         return leaf
+
+    def _verify_branches(self, limit: bytes) -> _Path:
+        """Verify and add the branches above the leaf for the keys just below `limit`."""
+        (depth, number, _), low, high, branches = self.commit.root, b"", MAX_KEY, list[VerifiedBranch]()
+        for _ in range(depth - 1):
+            if branches:
+                own_low, number, own_high = branches[-1].child_below(limit)
+                low, high = own_low or low, own_high if own_high is not MAX_KEY else high
+            if (branch := self._branches.get(number)) is None or not branch.page.startswith(branch.place):
+                branch = self._branches[number] = self.read_branch(number)
+            branches.append(branch)
+        self._path_lows.insert(position := bisect_right(self._path_lows, low), low)
+        self._paths.insert(position, path := (low, high, tuple(branches)))
+        return path

@@ -46,7 +46,6 @@ class VerifyingRows(LmdbRows):
         self._pages = pages
         self._page_bytes = pages.tree.page_bytes
         self._first_set_hash = set_hash
-        self._added: dict[Leaf, int] = {}  # the bytes that were inserted into each leaf
         self._merges = 0.0  # the most children that any branch may have lost
         self._branch_pages = txn.stat()["branch_pages"]
         self._outer_leaves: set[Leaf] = set()  # leaves that may have become neighbours through a merge
@@ -58,6 +57,13 @@ class VerifyingRows(LmdbRows):
         self._pages.confirm(others)
         if self._pages.may_have_spilled:
             self._verify_changed_rows()
+
+    def verify_leaves(self, keys: Iterable[bytes]) -> None:
+        """Verify in advance the pages for these keys, which are in order."""
+        high = b""
+        for key in keys:
+            if key >= high:
+                high = self._pages.leaf_for(key).high
 
     @override
     def get(self, key: bytes) -> bytes | None:
@@ -113,9 +119,9 @@ class VerifyingRows(LmdbRows):
         if not (leaf := self._pages.last_leaf).low <= key < leaf.high:
             leaf = self._pages.leaf_for(key)
         size = len(key) + len(stored) + _NODE_BYTES
-        added = self._added[leaf] = self._added.get(leaf, 0) + size
+        leaf.free -= size
         # A shorter value or a split may leave the leaf almost empty.
-        if not is_new or leaf.used + added > self._page_bytes - 64:
+        if not is_new or leaf.free < 64:
             leaf.used = 0
         self._pages.changed_bytes += size
         return self._txn.put(key, stored, overwrite=not is_new)
@@ -136,7 +142,6 @@ class VerifyingRows(LmdbRows):
         size = len(key) + len(stored) + _NODE_BYTES
         leaf.used -= size
         self._pages.changed_bytes += size
-        self._added[leaf] = self._added.get(leaf, 0) + size  # keeps the sum of both an upper bound
         if 4 * leaf.used > self._page_bytes:
             self._txn.delete(key)
         else:

@@ -35,6 +35,7 @@ from cluster.disk import DISK_FULL_ERRNOS, allocate, free_bytes, lock_folder, sy
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.journal.preallocation import Preallocation, can_preallocate
+from metaraft.protocol.envelope import DecodedBatch
 from metaraft.protocol.messages import SetHashAtIndex
 from metaraft.query import dispatch
 from metaraft.query.dispatch import QueryAnswer
@@ -62,6 +63,7 @@ from metaraft.rows.uncommitted import UncommittedRows
 from metaraft.rows.verified_pages import VerifiedTree
 from metaraft.rows.verified_rows import VerifyingReader
 from metaraft.rows.verified_writes import VerifyingRows
+from metaraft.rows.write_buffer import WriteBuffer
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -70,6 +72,7 @@ from metaraft.storage.divergence import HASH_POINT_INTERVAL_MS, HASH_POINTS_PER_
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.inspect import AppliedRow, ScrubResult, check_database_cluster_id, set_hash_to_bytes
 from metaraft.storage.page_tracker import PageTracker
+from metaraft.storage.prefetch import keys_of_object_writes
 from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.quarantine import raise_if_quarantined
 from metaraft.storage.read_ahead import ReadAhead
@@ -129,22 +132,6 @@ class _OpenTransaction(msgspec.Struct):
     landmarks: tuple[Landmark, ...]
     published: int = 0
     """The number of `rows.changes` that queries can see."""
-
-
-class _CurrentRows:
-    """Forwards the state machine's row operations to the current transaction, because the machine outlives
-    transactions."""
-
-    def __init__(self, rows: LmdbRows) -> None:
-        self.bind(rows)
-
-    def bind(self, rows: LmdbRows) -> None:
-        self.get = rows.get
-        self.first = rows.first
-        self.scan = rows.scan
-        self.put = rows.put
-        self.insert = rows.insert
-        self.delete = rows.delete
 
 
 class Store:
@@ -222,7 +209,7 @@ class Store:
             txn, rows = self._tracker.begin(0)
             try:
                 applied = inspect.read_applied_index_row(rows)
-                self._rows = _CurrentRows(rows)
+                self._rows = WriteBuffer(rows)
                 self._machine = Machine(self._rows)
                 self._tracker.confirm(rows)
             finally:
@@ -418,17 +405,30 @@ class Store:
         begun.landmarks = update_entry_fingerprints(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
-            results = self._machine.apply(entry.batch)
+            results = self._apply_batch(begun, entry.batch)
         elif is_command_batch(entry.data):
-            results = self._machine.apply(entry.data)
+            results = self._apply_batch(begun, machine.decode_batch(entry.data))
         elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
             self._machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
             self._has_new_members = True
         if (second := self._machine.state_time_ms // HASH_POINT_INTERVAL_MS) != self._second:
             self._second = second
-            self._machine.flush()
+            self._write_changes()
             begun.points.append(SetHashAtIndex(entry.index, set_hash_to_bytes(begun.rows.set_hash)))
+        self._rows.flush_if_full()
         return results
+
+    def _apply_batch(self, begun: _OpenTransaction, batch: DecodedBatch) -> list[bytes]:
+        # Python runs one step for all commands faster than all steps for one command after another (measured).
+        keys = keys_of_object_writes(self._rows, batch)
+        begun.rows.verify_leaves(keys)
+        self._rows.read_ahead(keys)
+        return self._machine.apply(batch)
+
+    def _write_changes(self) -> None:
+        """Write all changes that are still in memory to the open transaction."""
+        self._machine.flush()
+        self._rows.flush()
 
     def publish(self) -> int:
         """Make the open transaction visible to this process's queries, and return how many rows it has changed.
@@ -438,12 +438,13 @@ class Store:
         assert self._open is not None, "publish was called without an open transaction"
         begun, self._open = self._open, None
         try:
-            self._machine.flush()
+            self._write_changes()
             changes = {key: begun.rows.get(key) for key, _ in begun.rows.changes[begun.published :]}
             self._tracker.confirm(begun.rows)
         except BaseException:
             with self._disable_writes_on_error():
                 self._abort_transaction(begun.txn)
+                self._tracker.raise_if_damaged()
                 raise
         self._open, begun.published = begun, len(begun.rows.changes)
         self._uncommitted = (self._uncommitted or UncommittedRows(0, {}, ())).updated(begun.applied, changes)
@@ -483,7 +484,7 @@ class Store:
         if self.pages.may_stall:
             self._tree.preload_roots()
         txn, rows = self._tracker.begin(self._set_hash)
-        self._rows.bind(rows)
+        self._rows.stored = rows
         return _OpenTransaction(txn, rows, self.applied, self._term, [], self.landmarks)
 
     def commit(self) -> None:
@@ -497,7 +498,7 @@ class Store:
         with self._disable_writes_on_error():
             try:
                 if done.applied != self.applied:
-                    self._machine.flush()
+                    self._write_changes()
                     bookmark = self.scrub.build_saved_progress(done.rows.changes, done.applied, done.rows.set_hash)
                     bookkeeping = min(self.acknowledged, done.applied), self.verified_ms, bookmark
                     _write_applied_index_row(done.rows, done.applied, done.term, *bookkeeping)
@@ -506,6 +507,7 @@ class Store:
                 self._tracker.confirm(done.rows, commits=True)
             except BaseException:
                 done.txn.abort()
+                self._tracker.raise_if_damaged()
                 raise
             self.spools.record_transaction(done.txn.id(), done.rows.changes)
             commit = partial(self._tracker.commit, done.txn)

@@ -3,7 +3,8 @@
 * After a commit, the change of LMDB's free list shows which pages the commit has written. Their checksums are computed
   from the page cache, which still has what was written. If the kernel has already evicted such a page, and the drive
   has lost it, then the page has an older transaction id.
-* The pages that the commit has replaced are verified once more, because LMDB has copied their rows.
+* The pages that the commit has replaced are verified once more, because LMDB has copied their rows. That
+  skips the leaves that were verified just before the commit, which reads no leaf.
 * LMDB keeps the pages of the last two commits. So a start repeats these steps for the last commit, if a crash has kept
   it out of the file `data.sums` (`metaraft.storage.checksum_file`). It then also verifies that commit's rows.
 * A database without a matching file is verified completely before it is used (`metaraft.storage.page_check`).
@@ -18,12 +19,13 @@ from pathlib import Path
 
 import lmdb
 import trio
+from awscrt.checksums import crc64nvme
 
 from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.rows.free_list import FreeList
 from metaraft.rows.lmdb import open_file_read_only, translate_lmdb_errors, used_bytes
-from metaraft.rows.page_checksums import PageChecksums, page_checksum
+from metaraft.rows.page_checksums import CHECKSUM_MASK, PageChecksums, page_checksum
 from metaraft.rows.schema import APPLIED_KEY
 from metaraft.rows.tree import FILE_HEADER, OVERFLOW, PAGE_HEADER, Tree
 from metaraft.rows.used_pages import UsedPages
@@ -52,6 +54,7 @@ class PageTracker:
         self.tree = VerifiedTree(env, PageChecksums.create())
         self.file = ChecksumFile(database, self.tree.checksums)
         self._unsaved: dict[int, int] = {}
+        self._confirmed_leaves: set[int] = set()  # verified after LMDB has last read them in this transaction
         transaction = env.info()["last_txnid"]
         if not self._try_to_load(transaction):
             if (size := used_bytes(env)) > SMALL_DATABASE_BYTES_MAX:
@@ -85,6 +88,7 @@ class PageTracker:
         others = free[_OLDEST_FREE_LIST_PAGES : None if commits else _OLDEST_FREE_LIST_PAGES + len(self._pages.leaves)]
         for number in others if commits else ():
             self.tree.preload_page(number, self._free.last_page)
+        self._confirmed_leaves = {leaf.number for leaf in self._pages.unconfirmed_leaves} if commits else set()
         rows.confirm(others if all(map(bytes.startswith, *self._oldest_free, strict=True)) else free)
 
     def raise_if_damaged(self) -> None:
@@ -141,9 +145,9 @@ class PageTracker:
             raise wrong_checksum_error(transaction & 1)
         free = FreeList(tree, transaction, partial(tree.read_page, last_page=last_page), self._free)
         written, freed = free.changes_since(self._free)
-        if root not in written or not all(1 < number <= self._free.last_page for number in freed):
+        if root not in written or min(freed, default=2) < 2 or max(freed, default=0) > self._free.last_page:
             raise wrong_checksum_error(transaction & 1)
-        previous.confirm(freed)
+        previous.confirm(freed - self._confirmed_leaves)
         changed = _checksums_of_new_pages(tree, sorted(written), transaction, last_page)
         changed[transaction & 1] = page_checksum(header)
         checksums.grow(last_page)
@@ -156,9 +160,12 @@ class PageTracker:
 
 
 def _checksums_of_new_pages(tree: Tree, numbers: list[int], transaction: int, last_page: int) -> dict[int, int]:
-    found, value_end = {}, 0
+    found, value_end, file, size = {}, 0, tree.map, tree.page_bytes
     for number in numbers:
-        found[number] = page_checksum(page := tree.read_page(number, last_page))
+        if number > last_page or not (page := file[(at := number * size) : at + size]):
+            raise wrong_checksum_error(number)
+        # The header is read last, so that it also shows a page that was replaced while its checksum was computed.
+        found[number] = crc64nvme(page) & CHECKSUM_MASK
         if number >= value_end:  # only the first overflow page of a value has a header
             own, written_by, kind, low, high = PAGE_HEADER.unpack_from(page)
             if own != number or written_by != transaction:

@@ -10,6 +10,7 @@ other.
   so that later commands can overtake it. A follower does it together with the rest of the slice.
 """
 
+import struct
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -22,6 +23,7 @@ import msgspec
 import trio
 
 from cluster.errors import UNDECODABLE
+from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.commands.chunks import AddHolders, DropGarbage, MarkGarbage, ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.lifecycle import ApplyExpiries
 from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, PutObject
@@ -33,6 +35,7 @@ from metaraft.rows.cold_pages import ReadTransactionRunner
 from metaraft.rows.lookups import decode_name, decode_trash, find_part, rows_with_prefix
 from metaraft.rows.overlay import DryRunOverlay
 from metaraft.rows.schema import (
+    VERSION_HEAD_BYTES,
     Kind,
     Reader,
     TrashRow,
@@ -70,6 +73,10 @@ SAMPLE_KEYS = 24
 If this many evenly spread keys are cached, prefetching is skipped: reading the few uncached pages of the other keys on
 demand costs less than looking up all keys in advance.
 """
+
+_OBJECT_WRITES = frozenset({PutObject, DeleteObject, DeleteObjects})
+
+_READ_AHEAD_KEY_BYTES_MAX = VERSION_HEAD_BYTES + KEY_BYTES_MAX + 1  # LMDB raises an error for a much longer key
 
 type _PrefetchJob = bytes | Envelope
 """A unit of prefetching: a key to look up, or a command to execute as a dry run."""
@@ -167,6 +174,19 @@ def _dry_run_command(rows: Reader, envelope: Envelope) -> None:
         apply_as_dry_run(overlay := DryRunOverlay(rows, {}), envelope.space, envelope.command)
         for key in overlay.written:
             rows.first(key, MAX_KEY)
+
+
+def keys_of_object_writes(rows: Reader, batch: DecodedBatch) -> list[bytes]:
+    """Return the keys that the batch's puts and deletes of objects will look up, in order."""
+    keys: list[bytes] = []
+    planning = _KeyLookupContext(rows)
+    for envelope in batch.envelopes:
+        if (kind := type(envelope.command)) in _OBJECT_WRITES:
+            try:  # noqa: SIM105 - `suppress` would cost as much as computing the keys
+                keys += _KEY_FUNCTIONS[kind](planning, envelope.space, envelope.command)
+            except IndexError, ValueError, struct.error:  # the state machine will refuse this command
+                pass
+    return sorted([key for key in keys if len(key) <= _READ_AHEAD_KEY_BYTES_MAX])
 
 
 def _list_prefetch_jobs(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_PrefetchJob]:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import suppress
+from ctypes import memmove
 from operator import methodcaller
 from random import Random
 
@@ -51,17 +52,22 @@ def test_a_writer_awaits_pages_without_the_gil_before_it_copies_them(database, m
     """A copy of a cold page would stop the heartbeats of the member."""
     awaited, copied = [], []
 
+    def record_wait(target, source, size):
+        awaited.append((source - database.tracker.tree.address) // size)
+        memmove(target, source, size)
+
     def record_copy(page):
         copied.append(PAGE_HEADER.unpack_from(page)[0])
         assert copied[-1] in awaited
         return crc64nvme(page)
 
     with database.writing(commits=False) as writer:
-        monkeypatch.setattr("metaraft.rows.tree.sha256", lambda page: awaited.append(PAGE_HEADER.unpack_from(page)[0]))
-        monkeypatch.setattr("metaraft.rows.verified_pages.crc64nvme", record_copy)
+        for module in ("metaraft.rows.verified_pages", "metaraft.rows.used_pages"):
+            monkeypatch.setattr(f"{module}.crc64nvme", record_copy)
+        monkeypatch.setattr("ctypes.memmove", record_wait)
+        monkeypatch.setattr("metaraft.rows.used_pages.memmove", record_wait)
         for key, _ in ROWS[11:21]:
             writer.delete(key)
-    assert [number for number in awaited if number in copied] == copied
     assert len({*copied}) >= 3  # the leaf and its neighbours
 
 

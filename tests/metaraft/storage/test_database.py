@@ -349,7 +349,7 @@ def lose_write_of_key(store: Store) -> None:
 
 
 def fill_other_leaves(store: Store, key_prefix: str) -> None:
-    others = [envelope(put(f"{key_prefix}{n}", bytes(PAGE // 8)), key_of(10_000 + n), START_MS) for n in range(200)]
+    others = [envelope(put(f"{key_prefix}{n}", bytes(PAGE // 3)), key_of(10_000 + n), START_MS) for n in range(200)]
     store.apply([BUCKET, LogEntry(2, batch(START_MS, others))])
 
 
