@@ -139,9 +139,7 @@ class FrameParser:
             self._partial += view
             if len(self._partial) < self._needed:
                 return []
-            with memoryview(bytes(self._partial)) as buffered:
-                self._partial.clear()
-                return self._parse(buffered)
+            view, self._partial = memoryview(self._partial), bytearray()
         return self._parse(view)
 
     def _parse(self, view: memoryview) -> list[Frame]:

@@ -108,9 +108,7 @@ KNOWN_VALUES_MAX = 256
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
-LOOKUPS = frozenset(
-    {GetBucket, GetBucketSetting, GetLifecycle, ListBuckets, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota}
-)
+LOOKUPS = frozenset({GetBucket, GetLifecycle, ListBuckets, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota})
 """The short queries that are read directly from the local database if it is up to date, and sent to the leader while it
 lags."""
 
@@ -125,7 +123,7 @@ class DirectReader:
     """Serves one process's queries directly from members' databases. Implements
     `metaraft.protocol.client.DirectReads`."""
 
-    queries = frozenset[type]({GetObject, *LISTINGS, *LOOKUPS})
+    queries = frozenset[type]({GetObject, GetBucketSetting, *LISTINGS, *LOOKUPS})
 
     def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
         self._config = config
@@ -158,11 +156,15 @@ class DirectReader:
         kind = type(query)
         if kind not in self.queries:
             return None
-        members, notices = self._local_raft_states(is_checked_later=kind is GetObject)
+        # A command that changes a bucket or its settings names all keys, so any key stands for them.
+        key = query.key if type(query) is GetObject else "" if kind is GetBucketSetting else None
+        members, notices = self._local_raft_states(is_checked_later=key is not None)
         majority = quorum_size_if_readable(*notices)
         self._needs_notices = majority > len(members)
-        if type(query) is GetObject and not majority:
-            return None if leader is None else await self._query_leader(leader, query, space, known)
+        if key is not None and not majority:
+            return (
+                await self._query_leader(leader, query, space, known) if leader and type(query) is GetObject else None
+            )
         if kind in LOOKUPS and not any(one and has_member_applied_index(one, one.commit) for one in notices):
             return None
         not_before = self._clock() - self._age_s_max
@@ -175,12 +177,13 @@ class DirectReader:
             # For listings, the age of the members' published Raft states is measured at the start of the leader check,
             # because the listings run one after the other and those states would grow too old meanwhile.
             not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
-        if type(query) is GetObject:
-            at = find_readable_local_member(notices, len(members), query.key, not_before)
+        if key is not None:
+            at = find_readable_local_member(notices, len(members), key, not_before)
+            read: Callable[..., DirectReadResult] = self._get_object if kind is GetObject else self._run_frequent_query
             return (
                 None
                 if at is None
-                else await self._read_local_database(members[at], notices[at], self._get_object, query, space, known)
+                else await self._read_local_database(members[at], notices[at], read, query, space, known)
             )
         if (index := confirmed_read_index(notices, not_before)) is None:
             return None

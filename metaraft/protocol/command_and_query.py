@@ -27,8 +27,9 @@ class Command[R](msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def changed_keys(self) -> tuple[str, ...] | None:
-        """The object keys for which the command may change the result of `GetObject`, or None if it may affect any key.
-        Direct reads of these keys go to the leader until the command is applied (`metaraft.direct.unapplied_keys`)."""
+        """The object keys for which the command may change the result of `GetObject`, or None if it may affect any key
+        or a bucket's settings. Direct reads of these keys go to the leader until the command is applied
+        (`metaraft.direct.unapplied_keys`)."""
         return None
 
     def __init_subclass__(cls) -> None:

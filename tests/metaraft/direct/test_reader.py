@@ -8,6 +8,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import lmdb
 import msgspec
@@ -24,10 +25,11 @@ from metaraft.direct.confirmation import LeaderConfirmation
 from metaraft.direct.notices import decode_notice, encode_key_bitmap, key_to_bitmap
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
+from metaraft.protocol.queries.buckets import GetBucketSetting
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
@@ -168,6 +170,25 @@ async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -
             notices = [decode_notice(member.notice[:]) for member in world.reader._members]
             world.processes.signal(signal.SIGCONT, *followers)
         assert any(notice is not None and notice.lacking == encode_key_bitmap(key_to_bitmap("k")) for notice in notices)
+
+
+async def test_a_setting_is_read_directly_beside_writes_of_objects_but_not_beside_its_own_change():
+    query, leader_stays = GetBucketSetting("b", "s"), Timings(**LONG_TIMEOUTS | {"leader_fallback_s": TIMEOUT_S})
+    async with running(timings=leader_stays) as world:
+        read = partial(world.reader.read, query, DEFAULT_SPACE)
+        for value in map(b"%d".__mod__, range(30)):
+            await world.writer.commit(SetBucketSetting("b", "s", value), deadline=soon())
+            assert (await world.client.read(query, deadline=soon())).value == value
+        await world.wait_direct()
+        followers = {1, 2, 3} - {world.writer.leader}
+        async with trio.open_nursery() as nursery:
+            world.processes.signal(signal.SIGSTOP, *followers)
+            nursery.start_soon(world.write, b"second")
+            await world.wait_direct(direct=False)
+            assert (await until(read))[0].value == value
+            nursery.start_soon(partial(world.writer.commit, SetBucketSetting("b", "s", b"new"), deadline=soon()))
+            await until(read, lambda found: found is None)
+            world.processes.signal(signal.SIGCONT, *followers)
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:

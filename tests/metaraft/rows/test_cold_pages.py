@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from metaraft.direct.reader import LISTINGS, LOOKUPS
-from metaraft.protocol.queries.objects import GetObject, ListObjects
+from metaraft.direct.reader import DirectReader
+from metaraft.protocol.queries.objects import ListObjects
 from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
 from metaraft.rows import cold_pages, thread_reader
 from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
@@ -31,7 +31,7 @@ def listing(rows, after=""):
 
 
 def test_each_frequent_query_is_read_directly():
-    assert {GetObject, *LISTINGS, *LOOKUPS} == FREQUENT_QUERY_FUNCTIONS.keys()
+    assert DirectReader.queries == FREQUENT_QUERY_FUNCTIONS.keys()
 
 
 async def test_a_drive_that_may_stall_is_read_in_threads_which_report_their_wait(readers, monkeypatch):
