@@ -1,9 +1,9 @@
 """The apply loop, which executes committed journal entries on the database, in a task separate from the Ready loop.
 
 * Entries are applied in order, in **slices**: groups of consecutive entries with a bounded size. Only one slice runs at
-  a time. A short slice runs on the event loop. A slice runs in a thread if it is long or may be heavy, if the disk is
-  slow, or if the database is cold (`metaraft.rows.cold_pages`). The thread first prefetches the slice's uncached pages
-  (`metaraft.storage.prefetch`).
+  a time. A short slice runs on the event loop. A slice runs in a thread if it is long or may be heavy, or if the
+  database is cold (`metaraft.rows.cold_pages`). The thread first prefetches the slice's uncached pages
+  (`metaraft.storage.prefetch`). On a slow disk, the commit always runs in a thread.
 * A slice is one transaction. But while clients only write objects and there is free space, the leader's transaction
   stays open for a moment (`TRANSACTION_OPEN_S`) to take in the following slices. A query ends the transaction
   immediately. On the event loop, `advance_commit_index` executes these slices itself, because a task switch costs more
@@ -430,26 +430,27 @@ class Applier:
         entries, size, work = self._read_entries_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
         stays_open = work in _STAYING_OPEN and self._may_keep_transaction_open()
-        is_alone = self._is_alone()
+        is_alone, is_fast = self._is_alone(), self.latency.is_fast
         factor = _LONG_OPEN_FACTOR if is_alone or self._was_large else 1
         if self.readable == self.applied and self._is_on_hard_drive():  # the two differ after a failed checkpoint
             await self._apply_until_checkpoint(entries, transaction)
-        elif work in _IN_THREAD or self._pages.is_cold or not (self.latency.is_fast and self._may_block()):
+        elif work in _IN_THREAD or self._pages.is_cold or not ((is_fast or stays_open) and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
             report = partial(on_loop, self._report_results)
-            await in_thread(self._apply_in_thread, entries, transaction, report, stays_open * factor * self._open_s)
+            await in_thread(self._apply_in_thread, entries, transaction, report, factor if stays_open else 0)
         else:
-            thread = self._database.begin_in_thread() if is_alone or (stays_open and self._was_large) else None
+            commits_in_thread = is_alone or not is_fast or (stays_open and self._was_large)
+            thread = self._database.begin_in_thread() if commits_in_thread else None
             self._report_results(entries, self._execute(entries))
             if stays_open and self._execute_newly_committed_entries(transaction, self._report_results):
                 await self._keep_transaction_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # yields, so that the responses are sent before the commit
-            commit = partial(
-                self.latency.call_and_measure, self._commit, min(transaction.slices, factor * _SYNCS_PER_COMMIT_MAX)
-            )
+            commit = partial(self._commit_and_measure, transaction, factor)
             if thread is None:
                 commit()
-            elif not thread.call_with_short_wait(commit, blocks=transaction.size < LARGE_TRANSACTION_BYTES_MIN):
+            elif not thread.call_with_short_wait(
+                commit, blocks=is_fast and transaction.size < LARGE_TRANSACTION_BYTES_MIN
+            ):
                 with trio.CancelScope(shield=True):
                     await thread.wait()
         self.applied, self._was_large = transaction.last, transaction.size >= LARGE_TRANSACTION_BYTES_MIN
@@ -591,15 +592,19 @@ class Applier:
         return False
 
     def _apply_in_thread(
-        self, entries: Sequence[Entry], transaction: _Transaction, report: _ReportResults, open_s: float
+        self, entries: Sequence[Entry], transaction: _Transaction, report: _ReportResults, factor: int
     ) -> None:
+        """Execute and commit the entries, in a transaction that stays open for `factor` times the usual time."""
         report(entries, self._execute_in_thread(entries))
-        until, stays_open = time.monotonic() + open_s, True
+        until, stays_open = time.monotonic() + factor * self._open_s, True
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()
             if stays_open := self._execute_newly_committed_entries(transaction, report, is_in_thread=True):
                 self._wake_thread.wait(until - time.monotonic())
-        self.latency.call_and_measure(self._commit, min(transaction.slices, _SYNCS_PER_COMMIT_MAX))
+        self._commit_and_measure(transaction, max(factor, 1))
+
+    def _commit_and_measure(self, transaction: _Transaction, factor: int) -> None:
+        self.latency.call_and_measure(self._commit, min(transaction.slices, factor * _SYNCS_PER_COMMIT_MAX))
 
     def _report_results(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "the database must return one list of results for each entry"
