@@ -175,7 +175,15 @@ class Channel:
             delay = min(delay * 2, self._timings.reconnect_s)
 
     async def call(
-        self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1, file: int | None = None
+        self,
+        method: int,
+        body: bytes,
+        *,
+        deadline: float,
+        trace_id: str = "",
+        space: int = 1,
+        file: int | None = None,
+        may_linger: bool = False,
     ) -> bytes:
         """Send a request and wait for its response until `deadline` (on trio's clock).
 
@@ -185,11 +193,14 @@ class Channel:
 
         If the channel `is_local`, a request may pass an open `file`. Such a request is never queued, and raises
         Unavailable (FileNotTaken) if the socket is full.
+
+        Pass `may_linger` if the peer syncs once for all requests that arrive together. While calls overlap, the request
+        then waits a moment for others (`cluster.rpc.send_queue`).
         """
         try:
             resume = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
             call = Call(self._connected_session(), deadline, resume)
-            call.send(method, body, trace_id_to_bytes(trace_id), space, file)
+            call.send(method, body, trace_id_to_bytes(trace_id), space, file, may_linger=may_linger)
         except TrilithError:
             await trio.lowlevel.checkpoint()
             raise
@@ -367,7 +378,9 @@ class Call:
         self._session = session
         self.deadline = deadline
 
-    def send(self, method: int, body: bytes, trace: bytes, space: int, file: int | None = None) -> None:
+    def send(
+        self, method: int, body: bytes, trace: bytes, space: int, file: int | None = None, *, may_linger: bool = False
+    ) -> None:
         """Queue the request. Raises Refused if it is too large, and Unavailable if it cannot be queued or is
         overdue."""
         session, now, size = self._session, trio.current_time(), len(body)
@@ -396,7 +409,7 @@ class Call:
             if calls:
                 session.batches_until = now + _BATCHING_S
             if now < session.batches_until:
-                queue.wake_writer()  # the writer task batches this frame with other calls' frames
+                queue.wake_writer(may_linger=may_linger)  # the writer task batches this frame with others
             else:
                 queue.flush()
         calls[request_id] = self

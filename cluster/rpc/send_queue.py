@@ -2,7 +2,11 @@
 
 The queue is limited in bytes. A frame can be removed until a send picks it up, so a caller can be certain that its
 request was not sent. If the peer accepts no bytes for `stall_s`, the connection counts as broken.
+
+A frame may **linger** in the queue while other tasks of this process are busy, because they are likely to add frames.
 """
+
+from math import inf
 
 import trio
 
@@ -10,6 +14,14 @@ from cluster.rpc.streams import Connection
 
 _BATCH_BYTES = 1024 * 1024
 """The maximum size of one send batch. It is limited because frames in a batch cannot be cancelled."""
+
+LINGER_FRAMES_MAX = 6
+"""The number of frames that ends their lingering. It is low enough that the peer and this process work concurrently."""
+
+LINGER_S_MAX = 0.008
+
+_IDLE_PASSES = 3  # a request that has just arrived needs two passes of the event loop before it runs
+_IDLE_PASS_FACTOR = 3  # a pass of the event loop is idle if it takes at most this many times as long as the fastest
 
 
 class SendQueue:
@@ -26,6 +38,8 @@ class SendQueue:
         self._rest: memoryview | None = None
         self._writer = trio.lowlevel.ParkingLot()
         self._is_writer_parked = False
+        self._may_linger = False
+        self._fastest_pass_s = inf
         self.broken: trio.BrokenResourceError | None = None
         """The error that broke the connection, or None while the connection is usable."""
         self._space_freed = trio.lowlevel.ParkingLot()
@@ -113,11 +127,16 @@ class SendQueue:
                 self.broken = error
         return self._rest is None and not self._queued and not self._connection.unsent and self.broken is None
 
-    def wake_writer(self) -> None:
-        """Wake the writer task, which then sends all frames that are queued by the time it runs."""
+    def wake_writer(self, *, may_linger: bool = False) -> None:
+        """Wake the writer task, which then sends all frames that are queued by the time it runs.
+
+        With `may_linger`, it first waits for more frames, unless another caller needs it sooner.
+        """
         if self._is_writer_parked:
-            self._is_writer_parked = False
+            self._is_writer_parked, self._may_linger = False, may_linger
             self._writer.unpark()
+        elif not may_linger:
+            self._may_linger = False
 
     async def wait_for_space(self, size: int) -> None:
         """Wait until the queue has space for `size` bytes or the connection breaks. Not a checkpoint if there is
@@ -132,6 +151,8 @@ class SendQueue:
                 while self._send_nowait():
                     self._is_writer_parked = True
                     await self._writer.park()
+                    if self._may_linger:
+                        await self._linger()
                 if self.broken is not None:
                     raise self.broken
                 with trio.move_on_after(self._stall_s) as scope:
@@ -143,6 +164,24 @@ class SendQueue:
             raise
         finally:
             self._space_freed.unpark_all()
+
+    async def _linger(self) -> None:
+        """Let the other tasks run until the event loop is idle, or a limit is reached.
+
+        The duration of a pass shows whether a task has run. Trio's own statistics would visit each open socket.
+        """
+        idle_passes, now = 0, trio.current_time()
+        until = now + LINGER_S_MAX
+        while (
+            self._may_linger
+            and 0 < len(self._queued) < LINGER_FRAMES_MAX
+            and idle_passes < _IDLE_PASSES
+            and now < until
+        ):
+            await trio.lowlevel.cancel_shielded_checkpoint()
+            before, now = now, trio.current_time()
+            self._fastest_pass_s = min(1.01 * self._fastest_pass_s, now - before)  # follows a CPU that slows down
+            idle_passes = idle_passes + 1 if now - before <= _IDLE_PASS_FACTOR * self._fastest_pass_s else 0
 
     async def _send(self) -> None:
         rest = self._rest

@@ -467,7 +467,14 @@ class MetaClient:
             self._call_started.set()
             self._urgent_calls += urgent
             try:
-                body = await channel.call(step.method, step.body, deadline=step.until, trace_id=trace_id, space=space)
+                body = await channel.call(
+                    step.method,
+                    step.body,
+                    deadline=step.until,
+                    trace_id=trace_id,
+                    space=space,
+                    may_linger=step.method is Method.COMMIT,
+                )
             except TrilithError as error:
                 call.handle_failure(error)
             else:

@@ -1,6 +1,7 @@
 """Calls between nodes: responses, errors, deadlines, cancels, bounds. Real sockets, both ends in one trio run."""
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -8,6 +9,8 @@ import trio.testing
 
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
 from cluster.limits import MIB
+from cluster.rpc import send_queue
+from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.server import Channel, Peer, Service
 from tests.cluster.rpc.connection_pair import Transport, running
 from tests.cluster.rpc.service import (
@@ -53,6 +56,31 @@ async def test_concurrent_calls_each_get_their_own_response(transport: Transport
             for number in range(500):
                 nursery.start_soon(call_once, number)
         assert responses == {number: str(number).encode() * (number % 50) for number in range(500)}
+
+
+@pytest.mark.parametrize(
+    ("may_linger", "busy_s", "largest"),
+    [(False, 1, 1), (True, 0, 1), (True, 1, 6), (True, 1500, 1)],
+    ids=["not allowed", "idle loop", "enough frames", "time is up"],
+)
+async def test_frames_linger_while_other_tasks_are_busy(may_linger, busy_s, largest, mock_clock, monkeypatch) -> None:
+    monkeypatch.setattr(send_queue, "LINGER_S_MAX", 1500)
+    sent: list[int] = []
+    connection = SimpleNamespace(unsent=False, send_nowait=lambda data: sent.append(len(data)) or len(data))
+    queue = SendQueue(connection, MIB, 10)
+    queue._fastest_pass_s = 0.0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(queue.run)
+        await trio.testing.wait_all_tasks_blocked()
+        for _ in range(8):
+            queue.put(b"x")
+            queue.wake_writer(may_linger=may_linger)
+            for _ in range(10):
+                mock_clock.jump(busy_s)
+                await trio.lowlevel.checkpoint()
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert (sum(sent), max(sent)) == (8, largest)
 
 
 async def test_responses_may_come_in_another_order_and_from_outside_the_read_loop() -> None:
