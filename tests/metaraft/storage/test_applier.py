@@ -212,13 +212,19 @@ async def test_many_entries_end_the_delay_of_a_follower(nursery, monkeypatch, mo
 
 
 @pytest.fixture
-def on_slow_disk(nursery, monkeypatch):
+def after_stalled_sync(nursery, monkeypatch):
     async def execute(database, count, open_s=2 * TIMEOUT_S):
         """Let a leader execute entries, each after the result of the previous one."""
-        monkeypatch.setattr(LatencyEstimate, "is_fast", False)
         monkeypatch.setattr("metaraft.storage.applier.TRANSACTION_OPEN_S", open_s)
         executed = []
-        applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None, linger_s=open_s)
+        applier = Applier(
+            database,
+            database,
+            on_executed=executed.extend,
+            on_applied=lambda: None,
+            linger_s=open_s,
+            may_block=lambda: False,
+        )
         nursery.start_soon(applier.run)
         for index in range(1, count + 1):
             applier.apply_entries_without_delay(index)
@@ -233,20 +239,20 @@ def on_slow_disk(nursery, monkeypatch):
     ("second", "expected"),
     [(WRITE, [[1, 2, 3]]), (CASES["many chunks"][0], [[1, 2, 3]]), (RaiseLevel(2), [[1], [2], [3]])],
 )
-async def test_a_transaction_in_a_thread_takes_writes_until_a_read(on_slow_disk, second, expected):
+async def test_a_transaction_in_a_thread_takes_writes_until_a_read(after_stalled_sync, second, expected):
     database = Transactions([WRITE, second, WRITE])
-    applier = await on_slow_disk(database, 3)
+    applier = await after_stalled_sync(database, 3)
     applier.record_pending_read(3)
     await until(lambda: applier.applied == 3)
     assert database.committed == expected
 
 
-async def test_a_transaction_in_a_thread_also_ends_by_time(on_slow_disk):
-    applier = await on_slow_disk(Transactions([WRITE]), 1, open_s=0.001)
+async def test_a_transaction_in_a_thread_also_ends_by_time(after_stalled_sync):
+    applier = await after_stalled_sync(Transactions([WRITE]), 1, open_s=0.001)
     await until(lambda: applier.applied == 1)
 
 
-async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(on_slow_disk):
+async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(after_stalled_sync):
     class FullOnce(Transactions):
         undone = ()
 
@@ -257,7 +263,7 @@ async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(o
             super().commit()
 
     database = FullOnce([WRITE] * 3)
-    applier = await on_slow_disk(database, 3)
+    applier = await after_stalled_sync(database, 3)
     applier.record_pending_read(3)
     await until(lambda: applier.applied == 3)
     assert [database.undone] == database.committed == [[1, 2, 3]]
@@ -316,3 +322,27 @@ async def test_after_a_large_transaction_the_next_is_committed_while_the_event_l
             assert applier.applied == 1
         gate.set()
         await applier.wait_until_index_applied(2)
+
+
+async def test_on_a_slow_disk_a_leader_executes_on_the_event_loop_and_commits_in_a_thread(on_quick_disk, monkeypatch):
+    class Recording(Transactions):
+        def begin_in_thread(self):
+            return thread
+
+        def execute(self, entries):
+            on_loop.append(trio.lowlevel.in_trio_run())
+            return super().execute(entries)
+
+        def commit(self):
+            on_loop.append(trio.lowlevel.in_trio_run())
+            super().commit()
+
+    on_loop = []
+    with closing(DriveThread()) as thread:
+        applier = on_quick_disk(Recording([WRITE] * 2))
+        monkeypatch.setattr(LatencyEstimate, "is_fast", False)
+        for index in (1, 2):
+            applier.advance_commit_index(index)
+            await trio.testing.wait_all_tasks_blocked()
+        await applier.wait_until_index_applied(2)
+    assert on_loop == [True, True, False]
