@@ -6,7 +6,7 @@ anonymous.
 """
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable
 from copy import replace
 from functools import partial
 from typing import Protocol
@@ -17,11 +17,11 @@ from api.protocols.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_att
 from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.presigned import merge_query_headers
 from api.protocols.s3.auth.signature import parse, verify
-from api.protocols.s3.auth.signed_body import Body, open_body
+from api.protocols.s3.auth.signed_body import open_body
 from api.protocols.s3.protocol.minio_values import normalize_query
 from api.protocols.s3.protocol.request import AuthenticatedRequest
 from api.runtime.admission.request_slots import current_ticket
-from api.runtime.http.messages import Request, RequestBody
+from api.runtime.http.messages import Request
 from cluster.errors import Refused
 lazy from api.protocols.s3.auth.post_signature import PostClaim
 
@@ -50,30 +50,6 @@ class Keys(Protocol):
         """Validate the session token of temporary credentials, and return their secret and principal."""
 
 
-class SignedPayload:
-    """Adapts a signed request body to the `api.protocols.s3.protocol.request.Payload` interface."""
-
-    def __init__(self, body: Body) -> None:
-        self.size = body.length
-        self.sha256 = body.sha256
-        self.announced = body.announced
-        self._body = body
-
-    def body(self, *, digested: bool = False) -> RequestBody:
-        """Return the body stream, which can be read only once.
-
-        With `digested`, the stream does not verify the SHA-256, and the caller must do so. The object writer uses this
-        because it hashes the bytes anyway, and compares the hash before it commits.
-        """
-        if digested:
-            self._body.skip_sha256_verification()
-        return self._body
-
-    def trailers(self) -> Mapping[str, str]:
-        """Return the trailing headers. They are empty until the entire body has been read."""
-        return self._body.trailers
-
-
 class SignatureAuthentication:
     """Authenticates requests by AWS signatures of Version 4 and, with `v2`, Version 2."""
 
@@ -83,7 +59,7 @@ class SignatureAuthentication:
         self._v2 = v2
         self._now = now
 
-    async def authenticate(self, request: Request, bucket: str | None) -> AuthenticatedRequest:
+    def authenticate(self, request: Request, bucket: str | None) -> Awaitable[AuthenticatedRequest]:
         """Verify the request's signature, and return the authenticated principal together with the request body.
 
         `bucket` is the bucket in the Host header of a virtual-hosted-style request. Raises Refused if the signature or
@@ -94,10 +70,10 @@ class SignatureAuthentication:
         except Refused:
             if not self._like_minio:
                 raise
-            return await self._authenticate_ignoring_custom_parameters(request, bucket)
+            return self._authenticate_ignoring_custom_parameters(request, bucket)
         if self._like_minio and isinstance(claim, ClaimV2):
-            return await self._authenticate_ignoring_custom_parameters(request, bucket)
-        return await self._verify_signature_and_open_body(claim, request, bucket)
+            return self._authenticate_ignoring_custom_parameters(request, bucket)
+        return self._verify_signature_and_open_body(claim, request, bucket)
 
     async def _authenticate_ignoring_custom_parameters(
         self, request: Request, bucket: str | None
@@ -134,7 +110,7 @@ class SignatureAuthentication:
             if (ticket := current_ticket.get()) is not None:
                 await ticket.admit(request)
             body = open_body(request, parse_payload_header(request.headers), None)
-            return AuthenticatedRequest(ANONYMOUS, SignedPayload(body), request)
+            return AuthenticatedRequest(ANONYMOUS, body, request)
         known, verified = await authenticate_access_key(
             self._keys,
             claim,
@@ -145,7 +121,7 @@ class SignatureAuthentication:
         signature = signature_attributes(claim)
         if signature.kind == IN_QUERY:
             request = replace(request, headers=merge_query_headers(request))
-        return AuthenticatedRequest(known.principal, SignedPayload(body), request, signature)
+        return AuthenticatedRequest(known.principal, body, request, signature)
 
 
 async def authenticate_access_key[T](

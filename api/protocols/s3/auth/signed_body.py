@@ -43,18 +43,19 @@ class PlainBodyDecoder(msgspec.Struct):
     """Decodes a body without framing, and verifies its SHA-256 if that is signed."""
 
     _signed: bytes | None = None
-    _sha256: hashlib._Hash = msgspec.field(default_factory=new_sha256)
+    _sha256: hashlib._Hash | None = None  # most bodies are empty, and never read
     trailers: dict[str, str] = {}
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the bytes unchanged, and add them to the hash if the body is signed."""
         if self._signed is not None:
+            self._sha256 = self._sha256 or new_sha256()
             self._sha256.update(data)
         return [data]
 
     def end(self) -> None:
         """Check the body against its signed SHA-256. Raises Refused (XAmzContentSHA256Mismatch) if they differ."""
-        if self._signed is not None and self._signed != (computed := self._sha256.digest()):
+        if self._signed is not None and self._signed != (computed := (self._sha256 or new_sha256()).digest()):
             raise Refused(
                 "XAmzContentSHA256Mismatch",
                 "The provided 'x-amz-content-sha256' header does not match what was computed.",
@@ -63,15 +64,11 @@ class PlainBodyDecoder(msgspec.Struct):
 
 
 class Body(msgspec.Struct):
-    """The payload of one request, which can be read once.
-
-    `length` is in bytes, None if unknown. `sha256` is the hash in x-amz-content-sha256, None if there is none.
-    `announced` has the names of the announced trailers, in lower case.
-    """
+    """The payload of one request, which can be read once. Implements `api.protocols.s3.protocol.request.Payload`."""
 
     _source: RequestBody
     _decoder: Decoder
-    length: int | None
+    size: int | None
     sha256: bytes | None
     announced: tuple[str, ...]
     _pieces: list[bytes] = []
@@ -79,17 +76,17 @@ class Body(msgspec.Struct):
     _is_whole: bool = False
     """True once the entire body has been read and verified."""
 
-    @property
     def trailers(self) -> Mapping[str, str]:
-        """The trailers by lower-case name; empty before the iteration has ended."""
+        """Return the trailers by lower-case name; empty before the iteration has ended."""
         return MappingProxyType(self._decoder.trailers if self._is_whole else {})
 
-    def skip_sha256_verification(self) -> None:
-        """Turn off SHA-256 verification of this body. The caller must hash it, and compare the result with `sha256`
-        before it commits."""
-        assert self._packets is None, "hashing can only be turned off before the body is read"
-        if self.sha256 is not None:
+    def body(self, *, digested: bool = False) -> RequestBody:
+        """Return the stream. With `digested`, it does not verify the SHA-256: the caller must hash the bytes, and
+        compare the result with `sha256` before it commits."""
+        if digested and self.sha256 is not None:
+            assert self._packets is None, "hashing can only be turned off before the body is read"
             self._decoder = PlainBodyDecoder()
+        return self
 
     def __aiter__(self) -> Body:
         return self

@@ -84,12 +84,14 @@ class SigningKeyCache:
 
     def cached(self, secret: str, scope: Scope) -> bytes | None:
         """Return the cached signing key for a secret and scope, or None."""
-        return self._keys.get((hashlib.blake2s(secret.encode()).digest(), scope))
+        digest = new_sha256()
+        digest.update(secret.encode())
+        return self._keys.get((digest.digest(), scope))
 
     def store(self, secret: str, scope: Scope, key: bytes) -> None:
         """Cache a signing key, and evict the oldest cached key if the cache is full."""
         # The secret is hashed, so that the cache does not retain the secret of a deleted access key.
-        self._keys[hashlib.blake2s(secret.encode()).digest(), scope] = key
+        self._keys[hashlib.sha256(secret.encode()).digest(), scope] = key
         if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
 

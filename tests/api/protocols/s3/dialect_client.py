@@ -7,7 +7,6 @@ import trio
 from api.core.access.principal import ANONYMOUS, Principal
 from api.core.operations.buckets import Buckets
 from api.core.operations.listings import Listing
-from api.protocols.s3.auth.authentication import SignedPayload
 from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.signed_body import open_body
 from api.protocols.s3.buckets.buckets import BucketHandlers
@@ -62,7 +61,7 @@ class FixedPrincipal:
         del bucket
         await trio.lowlevel.checkpoint()
         body = open_body(request, parse_payload_header(request.headers), None)
-        return AuthenticatedRequest(self.principal, SignedPayload(body), request)
+        return AuthenticatedRequest(self.principal, body, request)
 
 
 class NoPosts:

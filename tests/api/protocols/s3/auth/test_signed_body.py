@@ -38,17 +38,17 @@ def refused(request: Request, payload: Payload) -> str:
 
 async def test_an_unsigned_body_is_returned_as_it_is() -> None:
     body = open_body(put([b"abc", b"def"]), UnsignedPayload(), None)
-    assert (body.length, body.sha256, body.announced) == (6, None, ())
+    assert (body.size, body.sha256, body.announced) == (6, None, ())
     assert await read(body) == b"abcdef"
-    assert body.trailers == {}
+    assert body.trailers() == {}
 
 
 @pytest.mark.parametrize("is_skipped", [True, False])
 async def test_a_body_with_the_signed_hash_is_accepted(is_skipped: bool) -> None:
     body = open_body(put([b"abc", b"def"]), HashedPayload(SHA256), None)
     if is_skipped:
-        body.skip_sha256_verification()
-    assert (body.length, body.sha256) == (6, SHA256)
+        body.body(digested=True)
+    assert (body.size, body.sha256) == (6, SHA256)
     assert await read(body) == b"abcdef"
 
 
@@ -66,7 +66,7 @@ async def test_a_body_with_another_hash_is_refused_at_its_end() -> None:
 
 async def test_a_skipped_hash_is_not_checked() -> None:
     body = open_body(put([b"abcdeg"]), HashedPayload(SHA256), None)
-    body.skip_sha256_verification()
+    body.body(digested=True)
     assert await read(body) == b"abcdeg"
     assert body.sha256 == SHA256
 
@@ -78,10 +78,10 @@ async def test_framing_is_removed(name: str) -> None:
     headers = {"x-amz-trailer": CRC.upper()} if form.trailer else {}
     request = chunked(frame(form, [b"abcd", b"ef"], trailers), headers=headers)
     body = open_body(request, form, key_of(form))
-    assert (body.length, body.announced) == (6, tuple(trailers))
-    assert body.trailers == {}
+    assert (body.size, body.announced) == (6, tuple(trailers))
+    assert body.trailers() == {}
     assert await read(body) == b"abcdef"
-    assert body.trailers == trailers
+    assert body.trailers() == trailers
     assert await read(body) == b""
 
 
@@ -90,10 +90,10 @@ async def test_trailers_are_not_available_before_the_end() -> None:
     headers = {"x-amz-decoded-content-length": "6", "x-amz-trailer": CRC}
     body = open_body(put([whole], headers), UNSIGNED_TRAILER, None)
     assert await anext(body) == b"abcdef"
-    assert body.trailers == {}
+    assert body.trailers() == {}
     with pytest.raises(StopAsyncIteration):
         await anext(body)
-    assert body.trailers == {CRC: "AAAAAA=="}
+    assert body.trailers() == {CRC: "AAAAAA=="}
 
 
 async def test_a_wrong_chunk_signature_is_refused() -> None:

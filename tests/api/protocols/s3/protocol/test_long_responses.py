@@ -10,7 +10,6 @@ import trio.testing
 
 from api.core.access.call import Call
 from api.core.access.principal import ANONYMOUS
-from api.protocols.s3.auth.authentication import SignedPayload
 from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.signed_body import open_body
 from api.protocols.s3.protocol import long_responses
@@ -37,7 +36,7 @@ def exchange() -> S3Request:
     """A request for a slow operation."""
     request = Request("POST", b"/b/k", b"", {}, Pieces([]), 0, "", "id-1", 0.0)
     call = Call(ANONYMOUS, 0.0, "id-1")
-    payload = SignedPayload(open_body(request, parse_payload_header({}), None))
+    payload = open_body(request, parse_payload_header({}), None)
     return S3Request(request, BY_NAME["CompleteMultipartUpload"], "b", "k", {}, call, payload)
 
 
