@@ -110,6 +110,7 @@ class ReadabilityChecker:
             # to another scheme.
             if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
                 chunks += await find_chunks_by_id(meta, [*moved])
+            there: dict[_FileOnDisk, bool] = {}
             for choose in (_files_needed_for_read, _all_replicas_or_fragments):
                 there = await self._look_up_files({file for chunk in chunks for file in choose(chunk)}, until)
                 chunks = [chunk for chunk in chunks if _is_chunk_lost(chunk, there, if_silent=False)]
