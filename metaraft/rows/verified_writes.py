@@ -58,13 +58,6 @@ class VerifyingRows(LmdbRows):
         if self._pages.may_have_spilled:
             self._verify_changed_rows()
 
-    def verify_leaves(self, keys: Iterable[bytes]) -> None:
-        """Verify in advance the pages for these keys, which are in order."""
-        high = b""
-        for key in keys:
-            if key >= high:
-                high = self._pages.leaf_for(key).high
-
     @override
     def get(self, key: bytes) -> bytes | None:
         self._pages.leaf_for(key)

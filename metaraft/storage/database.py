@@ -405,9 +405,9 @@ class Store:
         begun.landmarks = update_entry_fingerprints(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
-            results = self._apply_batch(begun, entry.batch)
+            results = self._apply_batch(entry.batch)
         elif is_command_batch(entry.data):
-            results = self._apply_batch(begun, machine.decode_batch(entry.data))
+            results = self._apply_batch(machine.decode_batch(entry.data))
         elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
             self._machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
             self._has_new_members = True
@@ -418,11 +418,9 @@ class Store:
         self._rows.flush_if_full()
         return results
 
-    def _apply_batch(self, begun: _OpenTransaction, batch: DecodedBatch) -> list[bytes]:
+    def _apply_batch(self, batch: DecodedBatch) -> list[bytes]:
         # Python runs one step for all commands faster than all steps for one command after another (measured).
-        keys = keys_of_object_writes(self._rows, batch)
-        begun.rows.verify_leaves(keys)
-        self._rows.read_ahead(keys)
+        self._rows.read_ahead(keys_of_object_writes(self._rows, batch))
         return self._machine.apply(batch)
 
     def _write_changes(self) -> None:
