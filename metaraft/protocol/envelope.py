@@ -29,7 +29,7 @@ def authorization_attributes(version: Version | None) -> ObjectAccess:
     return None if version is None else (version.owner, version.acl, version.tags)
 
 
-class Envelope(msgspec.Struct, frozen=True, array_like=True):
+class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One command in the log, with its idempotency `key` (16 bytes) and its preconditions.
 
     `buckets` has the names and ids of the buckets that a decision outside the log was based on. The command is refused

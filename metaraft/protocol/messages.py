@@ -118,7 +118,7 @@ type StartState = Literal["waiting", "running", "stopped"]
 says whether it is connected to a majority that does not include the recipient."""
 
 
-class CommitResponse(msgspec.Struct, frozen=True, array_like=True):
+class CommitResponse(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Response to COMMIT, whose body is an encoded `Envelope`. Has the cluster clock (state time) of the command's
     batch, and the `Result`."""
 

@@ -47,7 +47,7 @@ COPIES_MAX = 15
 """The maximum number of replicas of a chunk. No practical setup needs more."""
 
 
-class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", repr_omit_defaults=True):
+class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", repr_omit_defaults=True, gc=False):
     """The redundancy scheme that stores n full replicas on distinct disks of a pool. A write needs W = n // 2 + 1
     acknowledgements."""
 
@@ -171,7 +171,7 @@ class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
     type: ChecksumType = "FULL_OBJECT"
 
 
-class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
+class ChunkRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A reference to `length` bytes of a chunk's content, starting at `offset`.
 
     `stored` is the length of the entire chunk, or its frame index if the chunk is compressed. The frame index is
@@ -205,7 +205,7 @@ class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
         return self.length - self.length * self.chunk_bytes // self.content_bytes
 
 
-class Part(msgspec.Struct, frozen=True, array_like=True):
+class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A contiguous range of an object's bytes, with its own digests.
 
     `seal` has the wrapped key of an encrypted part. `compressed` means that all its chunks went through the compressor,
@@ -228,7 +228,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
         return sum([ref.saved_bytes for ref in self.chunks if not isinstance(ref.stored, int)])
 
 
-class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
+class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline", gc=False):
     """The body of an object that is small enough to be stored in its version row. `seal` has the wrapped key if the
     data is encrypted."""
 
@@ -238,7 +238,7 @@ class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
     added: ClassVar = {"seal": 3}
 
 
-class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts"):
+class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts", gc=False):
     """The body of an object whose data is stored in chunks, as a list of parts."""
 
     parts: tuple[Part, ...]
@@ -308,7 +308,7 @@ class AssembledBody(msgspec.Struct, frozen=True, array_like=True, dict=True, tag
 type Body = Inline | Parts | DeleteMarker | AssembledBody
 
 
-class Version(msgspec.Struct, frozen=True, array_like=True):
+class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One version of an object. The state machine sets `revision` and `created_ms` at the commit.
 
     `etag` is the S3 ETag without quotes. `headers` are the standard headers that are stored with an object
@@ -678,7 +678,7 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     }
 
 
-class Chunk(msgspec.Struct, frozen=True, array_like=True):
+class Chunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A chunk row: the disks that hold the chunk, and its number of references (key: space, scheme, chunk id).
 
     `zero_since` is the revision at which the count fell to 0, or None while the chunk is referenced. `garbage` is set

@@ -19,7 +19,7 @@ class BucketDone(msgspec.Struct, frozen=True, tag="bucket_done"):
     bucket: Bucket
 
 
-class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
+class ObjectDone(msgspec.Struct, frozen=True, tag="object_done", gc=False):
     """The result of a put, copy or delete: the revision, time and ETag of the version that it created.
 
     `existed` means that the key had a current version before. `null` means that the version's id is `null`.

@@ -11,7 +11,7 @@ from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import ChunksConverted, GarbageChunk, GarbageDropped, GarbageMarked, ReferencesReleased
 
 
-class Ack(msgspec.Struct, frozen=True, array_like=True):
+class Ack(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A chunk daemon's acknowledgement that it has fsynced a chunk on the disk `disk_id`. `seen` is the newest metadata
     revision that the writer had read when it sent the chunk, which determines when garbage collection may delete the
     chunk."""
@@ -20,7 +20,7 @@ class Ack(msgspec.Struct, frozen=True, array_like=True):
     seen: int
 
 
-class StoredFragment(msgspec.Struct, frozen=True, array_like=True):
+class StoredFragment(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One erasure-coded fragment of a `StoredChunk`, with the acknowledgements received so far, which may be none."""
 
     fragment_id: bytes
@@ -28,7 +28,7 @@ class StoredFragment(msgspec.Struct, frozen=True, array_like=True):
     acks: tuple[Ack, ...]
 
 
-class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
+class StoredChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A chunk that a command references, with the disks' acknowledgements from the same write. An erasure-coded chunk
     has no `acks` of its own, and lists all of its `fragments` in order instead."""
 

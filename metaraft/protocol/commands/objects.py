@@ -21,7 +21,7 @@ type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
 """The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""
 
 
-class Condition(msgspec.Struct, frozen=True, array_like=True):
+class Condition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Preconditions that are evaluated at the commit. A field that is None sets no condition.
 
     `if_match=("*",)` matches any existing version. Dates are in milliseconds, and are compared in whole seconds like
@@ -37,7 +37,7 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
     if_size: int | None = None
 
 
-class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
+class PutObject(Command[ObjectDone], frozen=True, tag="put_object", gc=False):
     """Create a new current version of a key.
 
     If versioning is enabled, the version is added to the older versions. Otherwise it replaces the key's null version.
@@ -124,7 +124,7 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
         return (self.key,)
 
 
-class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
+class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object", gc=False):
     """Delete a key's current version, or permanently delete the version `which`. A missing version is not an error.
 
     Without `which` the effect depends on the bucket's versioning. If it is off, the version is deleted. If it is
