@@ -132,8 +132,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     send_idle_s: float = 86400.0
     """How long a client can pause a download. Media players pause for hours."""
     stalled_connections_max: int = 1024
-    """Maximum number of paused downloads; each uses 256 KiB of socket buffers. Above it, the downloads that have been
-    paused the longest are disconnected."""
+    """Maximum number of paused downloads; each uses 256 KiB of socket buffers, and up to 64 use 1.25 MiB. Above it,
+    the downloads that have been paused the longest are disconnected."""
     stalled_bytes_max: int | None = None
     """Memory for paused downloads, excluding socket buffers; scales with memory, up to 256 MiB."""
 

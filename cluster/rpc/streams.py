@@ -123,6 +123,10 @@ class Connection:
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             self.socket.setsockopt(socket.SOL_SOCKET, option, size // 2)  # the kernel doubles this value (socket(7))
 
+    def allow_unsent_bytes(self, size: int) -> None:
+        """Let the kernel buffer this many bytes that it cannot send yet. The connection must use TCP."""
+        self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
+
     def prepare_for_transfers(self) -> None:
         """Tune the socket for bulk transfers: use large buffers, and tolerate a live peer that does not read.
 
@@ -131,7 +135,7 @@ class Connection:
         """
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
-            self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _TRANSFER_UNSENT_BYTES_MAX)
+            self.allow_unsent_bytes(_TRANSFER_UNSENT_BYTES_MAX)
         if (size := memory_budget.socket_buffer_bytes(_TRANSFER_BUFFER_RANK)) is not None:
             self.limit_buffers(size)
 

@@ -62,6 +62,7 @@ class DirectDownload:
             return self._piece
         if self._at == self._stop:
             raise StopAsyncIteration
+        self._loan.discard_contents()
         # Yield to the event loop explicitly, because neither the page cache nor a fast client blocks this task.
         await trio.lowlevel.checkpoint()
         if (self._loan.has_waiters and trio.current_time() >= self._turn_until) or not (

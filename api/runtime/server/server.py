@@ -24,6 +24,7 @@ from api.runtime.server.hypercorn_server import hypercorn_handler
 from api.runtime.server.kept_ports import has_ports_kept_open_for_restart
 from api.runtime.server.sockets import Listener
 from cluster.containment import log_or_reraise_connection_error
+from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.ports import BACKLOG
@@ -38,6 +39,10 @@ If a busy process accepted one connection at a time, the last of 64 connections 
 
 _ACCEPT_PAUSE_S = 0.1
 """How long the server stops accepting connections after the process has run out of file descriptors."""
+
+_DEEP_QUEUE_BYTES, _DEEP_QUEUES_MAX = 1280 * KIB, 64
+"""A connection that arrives while few are open may queue an entire piece of a download in the kernel. The piece is then
+sent while it is in the CPU's cache, which saves up to an eighth of a GET (measured)."""
 
 _log = get_logger("server")
 
@@ -83,6 +88,8 @@ async def serve(
             with closing(tcp_connection(client, tls)) as stream:
                 if (size := memory_budget.socket_buffer_bytes(len(connections.open) + 1)) is not None:
                     stream.limit_buffers(size)
+                elif len(connections.open) < _DEEP_QUEUES_MAX:
+                    stream.allow_unsent_bytes(_DEEP_QUEUE_BYTES)
                 await handle(stream)
         # `log_or_reraise_connection_error` re-raises the exceptions that must propagate.
         except BaseException as error:  # noqa: BLE001

@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from api.core.data.buffers import Buffer
 from api.runtime.http.ranges import Span
@@ -102,6 +103,26 @@ async def test_a_download_gives_up_its_buffer_for_a_stall_and_for_others(tmp_pat
         async with w.reader.open(found, 0, SIZE, trace_id="") as pieces:
             assert b"".join([bytes(piece) async for piece in pieces]) == data
             assert pieces._rest is not None
+
+
+@pytest.mark.usefixtures("asked")
+async def test_concurrent_downloads_share_memory_only_between_their_pieces(tmp_path):
+    async with stored(tmp_path, 4 * MIB) as (w, found, data):
+
+        async def download(start):
+            async with w.reader.open(found, start, len(data), trace_id="") as pieces:
+                async for piece in pieces:
+                    for _ in range(start % 3):  # a client that makes the send wait
+                        await trio.lowlevel.checkpoint()
+                    assert data.startswith(piece, start)
+                    start += len(piece)
+            assert start == len(data)
+
+        async with trio.open_nursery() as nursery:
+            for number in range(6):
+                nursery.start_soon(download, 100_001 * number)
+        assert not w.budget.lent_bytes
+        assert len({*map(id, w.budget._piece.spare)}) == len(w.budget._piece.spare) <= 6
 
 
 @pytest.mark.usefixtures("asked")

@@ -138,14 +138,14 @@ async def test_a_pause_longer_than_every_timeout_costs_no_byte(
             await until(lambda: server.seen)
             for number, least in enumerate((0, len(data) // 3, 2 * len(data) // 3)):
                 assert data.startswith(await reader.read(least))
-                if len(data) - len(reader.body) > MIB:
+                if len(data) - len(reader.body) > 2 * MIB:
                     await stalled(server, clock, 1)
                     await nothing_held(o)
                     await o.disks.stop(number)  # it may be the one that was read from
                 await clock.settle()
                 clock.jump(HOURS_S)
                 await clock.settle()
-                if len(data) - len(reader.body) > MIB:
+                if len(data) - len(reader.body) > 2 * MIB:
                     await o.disks.start(number)
             assert await reader.read(len(data)) == data
 
@@ -153,23 +153,23 @@ async def test_a_pause_longer_than_every_timeout_costs_no_byte(
 async def test_a_client_that_asks_ahead_and_stalls_holds_nothing_and_gets_all(
     tmp_path: Path, clock: SteadyClock
 ) -> None:
-    data = random_bytes(MIB)
+    data = random_bytes(2 * MIB)
     async with running_operations(tmp_path, most_s=YEAR_S) as o:
         await o.put("a", data)
         async with edge(content_of(o)) as server, client(server) as reader:
             await reader.send(ASKING + ASKING + ASKING.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"))
-            for least in range(0, 2 * MIB, 150_000):
+            for least in range(0, 4 * MIB, 300_000):
                 await reader.read(least)
                 await stalled(server, clock, 1)
                 await nothing_held(o)
-            answers = (await reader.read(4 * MIB)).split(b"HTTP/1.1 200 OK\r\n")
+            answers = (await reader.read(8 * MIB)).split(b"HTTP/1.1 200 OK\r\n")
             assert [answer.partition(b"\r\n\r\n")[2] or answer for answer in answers] == [data] * 3
 
 
 @pytest.mark.exhaustive
 async def test_more_stalled_clients_than_memory_leave_others_all_of_it(tmp_path: Path, clock: SteadyClock) -> None:
     limits = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=2 * CHUNK_BYTES)
-    data, count = random_bytes(MIB), 40
+    data, count = random_bytes(2 * MIB), 40
     async with running_operations(tmp_path, limits=limits, most_s=YEAR_S) as o:
         await o.put("a", data)
         async with edge(content_of(o), requests_in_flight_max=5) as server, trio.open_nursery() as nursery:
