@@ -8,6 +8,7 @@ decoded bytes after `/objects/`.
 from dataclasses import dataclass
 from functools import cache
 
+import trio
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from api.protocols.rest import (
@@ -98,7 +99,9 @@ def rest_app() -> AdaptedQuart:
 
     @app.before_request
     async def authorize() -> AdaptedResponse | None:
-        refusal = await authorize_request(current_request.get(), requested_operation())
+        refusal = await authorize_request(current := current_request.get(), requested_operation())
+        if current.message.is_staged:
+            await trio.lowlevel.cancel_shielded_checkpoint()
         return None if refusal is None else to_quart_response(refusal)
 
     @app.errorhandler(NotFound)
