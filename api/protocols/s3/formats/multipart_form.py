@@ -9,7 +9,9 @@ The data of the file is passed on as slices of the input. The result does not de
 """
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Literal
 lazy from email.errors import HeaderParseError
 lazy from email.header import decode_header
@@ -237,7 +239,8 @@ class FormParser:
         )
 
 
-def _parse_part_headers(lines: bytes) -> tuple[str, dict[str, str]]:
+@lru_cache(maxsize=32)  # most forms have the same fields, and only the file's part differs
+def _parse_part_headers(lines: bytes) -> tuple[str, Mapping[str, str]]:
     """Parse the headers of a part. Return its field name in lower case, and the parameters of its disposition."""
     headers: dict[str, str] = {}
     for line in lines.split(b"\r\n"):
@@ -256,7 +259,7 @@ def _parse_part_headers(lines: bytes) -> tuple[str, dict[str, str]]:
     return parameters["name"].lower(), parameters
 
 
-def _decode_filename(parameters: dict[str, str]) -> str:
+def _decode_filename(parameters: Mapping[str, str]) -> str:
     """Return the name of a file, from the parameters of its Content-Disposition header.
 
     `filename*` (RFC 2231) takes precedence over `filename`. In `filename`, .NET sends encoded words (RFC 2047), and

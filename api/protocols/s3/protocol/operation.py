@@ -1,6 +1,7 @@
 """The description of one S3 operation, which is a row of the table in `api.protocols.s3.protocol.operations`."""
 
 from dataclasses import dataclass
+from functools import cache
 from typing import Literal
 
 type Target = Literal["service", "bucket", "object"]
@@ -44,7 +45,11 @@ class Operation:
     def matching_header_pattern(self, header: str) -> str | None:
         """Return the pattern in `understood` (the headers that the operation acts on) that matches a header name, or
         None."""
-        for word in self.understood:
-            if word == header or (word[-1] == "*" and header.startswith(word[:-1])):
-                return word
-        return None
+        if header in self.understood:
+            return header
+        return next((f"{prefix}*" for prefix in _wildcard_prefixes(self.understood) if header.startswith(prefix)), None)
+
+
+@cache
+def _wildcard_prefixes(patterns: tuple[str, ...]) -> list[str]:
+    return [pattern[:-1] for pattern in patterns if pattern.endswith("*")]
