@@ -17,7 +17,7 @@ time.
 import hashlib
 import re
 from collections.abc import Sequence
-from enum import Enum, auto
+from typing import Literal
 
 from api.protocols.s3.auth.payload import ChunkedPayload
 from api.protocols.s3.auth.signing_key import (
@@ -50,17 +50,12 @@ TRAILER_SIGNATURE = "x-amz-trailer-signature"
 
 _INCOMPLETE = "The request body terminated unexpectedly"
 _HEADER = re.compile(rb"[ \t]*([0-9a-fA-F]{1,16})[ \t]*(?:;[ \t]*chunk-signature[ \t]*=[ \t]*([!-:<-~]{1,256})[ \t]*)?")
-_TYPICAL_CHUNK_HEADER = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
+_USUAL_HEADER = rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n"
+_USUAL_FRAMING = {"header": re.compile(_USUAL_HEADER), "data end": re.compile(rb"\r\n" + _USUAL_HEADER)}
+"""What most clients send before a chunk's data, by the decoder's state. Anything else is read line by line."""
+
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _VALUE = re.compile(rb"[\x20-\x7e\t]*")
-
-
-class _State(Enum):
-    HEADER = auto()
-    DATA = auto()
-    DATA_END = auto()
-    TRAILER = auto()
-    DONE = auto()
 
 
 class ChunkedDecoder:
@@ -79,7 +74,7 @@ class ChunkedDecoder:
         self._announced = frozenset(announced)
         self._key = key
         self._previous = "" if key is None else key.seed
-        self._state = _State.HEADER
+        self._state: Literal["header", "data", "data end", "trailer", "done"] = "header"
         self._line = bytearray()
         self._received = 0
         self._chunks = 0
@@ -98,31 +93,26 @@ class ChunkedDecoder:
         pieces: list[memoryview] = []
         view, position, stop = memoryview(data), 0, len(data)
         while position < stop:
-            if (
-                self._state is _State.HEADER
-                and not self._line
-                and (usual := _TYPICAL_CHUNK_HEADER.match(data, position))
+            if left := self._chunk_bytes_left:
+                pieces.append(piece := view[position : position + left])
+                position += (taken := len(piece))
+                self._received += taken
+                self._chunk_bytes_left = left - taken
+                if self._key is not None:
+                    self._sha256.update(piece)
+                if taken == left:
+                    self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}")
+                    self._state = "data end"
+                if taken == stop:
+                    return [data]
+            elif (
+                not self._line
+                and (pattern := _USUAL_FRAMING.get(self._state))
+                and (usual := pattern.match(data, position))
             ):
                 position = usual.end()
                 self._begin_chunk(int(usual[1], 16), usual[2])
-            elif self._state is _State.DATA_END and not self._line and data.startswith(b"\r\n", position):
-                position += 2
-                self._state = _State.HEADER
-            elif self._state is _State.DATA:
-                taken = min(self._chunk_bytes_left, stop - position)
-                piece = view[position : position + taken]
-                self._received += taken
-                self._chunk_bytes_left -= taken
-                if self._key is not None:
-                    self._sha256.update(piece)
-                if not self._chunk_bytes_left:
-                    self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}")
-                    self._state = _State.DATA_END
-                if taken == stop:
-                    return [data]
-                pieces.append(piece)
-                position += taken
-            elif self._state is _State.DONE:
+            elif self._state == "done":
                 self._consume_padding(data[position:])
                 break
             else:
@@ -131,9 +121,9 @@ class ChunkedDecoder:
 
     def end(self) -> None:
         """Check that the body is complete and its trailers are valid. Call this after feeding the last byte."""
-        if self._state is _State.TRAILER and not self._line:
+        if self._state == "trailer" and not self._line:
             self._finish_trailers()
-        if self._state is not _State.DONE:
+        if self._state != "done":
             raise Refused("IncompleteBody", _INCOMPLETE)
 
     # ---- chunks
@@ -151,9 +141,9 @@ class ChunkedDecoder:
         self._sha256 = new_sha256()
         if not size:
             self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{EMPTY_SHA256}")
-            self._state = _State.TRAILER
+            self._state = "trailer"
             return
-        self._chunk_bytes_left, self._state = size, _State.DATA
+        self._chunk_bytes_left, self._state = size, "data"
         self._chunks += 1
         if self._chunks - SMALL_CHUNKS_MAX > self._received // CHUNK_BYTES_MEAN_MIN:
             raise Refused(
@@ -177,11 +167,11 @@ class ChunkedDecoder:
         found = data.find(b"\n", position)
         stop = len(data) if found < 0 else found + 1
         self._line += data[position:stop]
-        if self._state is _State.TRAILER:
+        if self._state == "trailer":
             self._trailer_bytes += stop - position
             if self._trailer_bytes > TRAILER_BYTES_MAX:
                 raise _malformed_trailer_error(f"the trailers are larger than {TRAILER_BYTES_MAX} bytes")
-        elif len(self._line) > (2 if self._state is _State.DATA_END else LINE_BYTES_MAX):
+        elif len(self._line) > (2 if self._state == "data end" else LINE_BYTES_MAX):
             raise _incomplete_body_error("a line is too long, or a chunk is longer than its header states")
         if found >= 0:
             self._process_line()
@@ -189,18 +179,18 @@ class ChunkedDecoder:
 
     def _process_line(self) -> None:
         if not self._line.endswith(b"\r\n"):
-            if self._state is _State.TRAILER:
+            if self._state == "trailer":
                 return  # some clients send a line feed before the CRLF
             raise _incomplete_body_error("a line of the aws-chunked framing does not end in CRLF")
         line = bytes(self._line[:-2])
         self._line.clear()
         match self._state:
-            case _State.HEADER:
+            case "header":
                 if (header := _HEADER.fullmatch(line)) is None:
                     raise _incomplete_body_error("an aws-chunked chunk header is invalid")
                 self._begin_chunk(int(header[1], 16), header[2])
-            case _State.DATA_END:
-                self._state = _State.HEADER
+            case "data end":
+                self._state = "header"
             case _ if line:
                 for part in filter(None, line.split(b"\n")):
                     self._add_trailer(part)
@@ -233,7 +223,7 @@ class ChunkedDecoder:
             lines = "".join(f"{name}:{value}\n" for name, value in self.trailers.items()) or "\n"
             digest = hashlib.sha256(lines.encode()).hexdigest()
             self._check_signature("TRAILER", self._trailer_signature, digest)
-        self._state = _State.DONE
+        self._state = "done"
 
     def _consume_padding(self, data: bytes) -> None:
         self._padding += len(data)
