@@ -313,7 +313,14 @@ class ChunkClient:
 
         try:
             return self._channel.start_call(
-                method, _encode(request), on_response, deadline=deadline, trace_id=trace_id, space=space, file=file
+                method,
+                _encode(request),
+                on_response,
+                deadline=deadline,
+                trace_id=trace_id,
+                space=space,
+                file=file,
+                may_linger=True,
             )
         except TrilithError:
             self._pool.slots.release(caller)

@@ -20,6 +20,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
+from cluster.machine import available_cores
 from cluster.node_keys.peer_check import CHECK_S, PeerCheck, peer_check_for_node
 from cluster.rpc.frames import (
     HEADER_BYTES,
@@ -194,8 +195,8 @@ class Channel:
         If the channel `is_local`, a request may pass an open `file`. Such a request is never queued, and raises
         Unavailable (FileNotTaken) if the socket is full.
 
-        Pass `may_linger` if the peer syncs once for all requests that arrive together. While calls overlap, the request
-        then waits a moment for others (`cluster.rpc.send_queue`).
+        Pass `may_linger` if the peer syncs once for all requests that arrive together. If the peer shares this
+        process's only core and calls overlap, the request then waits a moment for others (`cluster.rpc.send_queue`).
         """
         try:
             resume = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
@@ -226,6 +227,7 @@ class Channel:
         trace_id: str,
         space: int,
         file: int | None = None,
+        may_linger: bool = False,
     ) -> Call:
         """Send a request without waiting, and return the call. Its outcome is passed to the callback `on_response`
         later.
@@ -234,7 +236,7 @@ class Channel:
         returns.
         """
         call = Call(self._connected_session(), deadline, on_response)
-        call.send(method, body, trace_id_to_bytes(trace_id), space, file)
+        call.send(method, body, trace_id_to_bytes(trace_id), space, file, may_linger=may_linger)
         return call
 
     def _connected_session(self) -> _Session:
@@ -301,6 +303,8 @@ class _Session:
         self.heard_at = trio.current_time()
         self.is_closed = False
         self.batches_until = -inf
+        # A peer on another core can work meanwhile, so lingering would lower the throughput (measured).
+        self.shares_core = connection.passes_files and available_cores() <= 1
         self._connection = connection
         self.last_id = 0
         self.next_deadline = inf
@@ -408,8 +412,8 @@ class Call:
             self._ticket = queue.put(frame)
             if calls:
                 session.batches_until = now + _BATCHING_S
-            if now < session.batches_until:
-                queue.wake_writer(may_linger=may_linger)  # the writer task batches this frame with others
+            if now < session.batches_until:  # the writer task batches this frame with other calls' frames
+                queue.wake_writer(may_linger=may_linger and session.shares_core)
             else:
                 queue.flush()
         calls[request_id] = self

@@ -16,12 +16,14 @@ _BATCH_BYTES = 1024 * 1024
 """The maximum size of one send batch. It is limited because frames in a batch cannot be cancelled."""
 
 LINGER_FRAMES_MAX = 6
-"""The number of frames that ends their lingering. It is low enough that the peer and this process work concurrently."""
+"""The number of frames that ends their lingering. Larger batches leave this process idle during the peer's sync."""
 
 LINGER_S_MAX = 0.008
 
 _IDLE_PASSES = 3  # a request that has just arrived needs two passes of the event loop before it runs
 _IDLE_PASS_FACTOR = 3  # a pass of the event loop is idle if it takes at most this many times as long as the fastest
+
+_lingering: set[SendQueue] = set()  # their writer tasks run in each pass, even if the event loop is idle
 
 
 class SendQueue:
@@ -172,6 +174,7 @@ class SendQueue:
         """
         idle_passes, now = 0, trio.current_time()
         until = now + LINGER_S_MAX
+        _lingering.add(self)
         while (
             self._may_linger
             and 0 < len(self._queued) < LINGER_FRAMES_MAX
@@ -181,7 +184,9 @@ class SendQueue:
             await trio.lowlevel.cancel_shielded_checkpoint()
             before, now = now, trio.current_time()
             self._fastest_pass_s = min(1.01 * self._fastest_pass_s, now - before)  # follows a CPU that slows down
-            idle_passes = idle_passes + 1 if now - before <= _IDLE_PASS_FACTOR * self._fastest_pass_s else 0
+            is_idle = now - before <= _IDLE_PASS_FACTOR * len(_lingering) * self._fastest_pass_s
+            idle_passes = idle_passes + 1 if is_idle else 0
+        _lingering.discard(self)
 
     async def _send(self) -> None:
         rest = self._rest

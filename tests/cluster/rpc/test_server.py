@@ -83,6 +83,20 @@ async def test_frames_linger_while_other_tasks_are_busy(may_linger, busy_s, larg
     assert (sum(sent), max(sent)) == (8, largest)
 
 
+@pytest.mark.parametrize(("transport", "cores", "lingers"), [("unix", 1, True), ("unix", 2, False), ("tls", 1, False)])
+async def test_calls_linger_only_if_the_peer_shares_the_only_core(transport, cores, lingers, monkeypatch) -> None:
+    linger, waits = SendQueue._linger, []
+    monkeypatch.setattr("cluster.rpc.client.available_cores", lambda: cores)
+    monkeypatch.setattr(SendQueue, "_linger", lambda queue: waits.append(queue) or linger(queue))
+    async with running(RecordingService().service, transport) as pair:
+        call = partial((await pair.channel()).call, INLINE, b"x", deadline=soon(), may_linger=True)
+        assert (await call(), waits) == (b"x", [])
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(call)
+    assert bool(waits) == lingers
+
+
 async def test_responses_may_come_in_another_order_and_from_outside_the_read_loop() -> None:
     world = RecordingService()
     responses: list[bytes] = []
