@@ -31,7 +31,7 @@ from trilith._client.settings import ConnectionSettings
 
 BUCKET, CODED_BUCKET = "load", "coded"
 
-TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
+TRILITH = (sys.executable, "-P", "-m", "trilith")
 
 ROLES = {"API": ("api",), "members": ("meta",), "chunk daemons": ("chunk",), "others": ("steward", "supervisor")}
 """The kinds of Trilith processes for which CPU time is reported, each with the name prefixes of its pid files. Any
