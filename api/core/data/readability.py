@@ -2,11 +2,12 @@
 
 A replica or fragment counts as available if a disk that the chunk's metadata row lists responds and has the file
 outside its quarantine. Corruption that no read or scrub has encountered yet is not detected. Each lookup may cost a
-seek, so only as many files are looked up as a read would need.
+seek, so only as many files are looked up as a read would need. The others follow if one is missing or its disk is slow.
 """
 
 from collections.abc import Sequence
 from itertools import batched
+from math import inf
 
 import trio
 
@@ -36,6 +37,9 @@ Otherwise every check would fail for an object with very many chunks.
 
 _BEGIN_SHARE = 0.2
 """The fraction of the readability check's time limit after which no additional objects are checked."""
+
+_HEDGE_S, _HEDGE_S_PER_FILE = 0.5, 0.02
+"""How long the first lookups may take before the other disks are asked too. Each file may cost a hard drive a seek."""
 
 CONTENT_LOST_MESSAGE = (
     "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
@@ -112,19 +116,24 @@ class ReadabilityChecker:
                 chunks += await find_chunks_by_id(meta, [*moved])
             there: dict[_FileOnDisk, bool] = {}
             for choose in (_files_needed_for_read, _all_replicas_or_fragments):
-                there = await self._look_up_files({file for chunk in chunks for file in choose(chunk)}, until)
+                files = {file for chunk in chunks for file in choose(chunk)}
+                wait_s = _HEDGE_S + _HEDGE_S_PER_FILE * len(files) if choose is _files_needed_for_read else inf
+                with trio.move_on_after(wait_s):
+                    await self._look_up_files(files, chunks, there, until)
                 chunks = [chunk for chunk in chunks if _is_chunk_lost(chunk, there, if_silent=False)]
             lost |= {(scheme, chunk.chunk_id): _is_chunk_lost(chunk, there, if_silent=True) for chunk in chunks}
         return lost
 
-    async def _look_up_files(self, files: set[_FileOnDisk], until: float) -> dict[_FileOnDisk, bool]:
-        """Return whether each file exists. The files of a disk that does not respond are omitted."""
-        there: dict[_FileOnDisk, bool] = {}
+    async def _look_up_files(
+        self, files: set[_FileOnDisk], chunks: list[ListedChunk], there: dict[_FileOnDisk, bool], until: float
+    ) -> None:
+        """Record in `there` whether each file exists, until all `chunks` have proved readable. The files of a disk that
+        does not respond are omitted."""
         by_disk: dict[bytes, list[bytes]] = {}
         for disk_id, file_id in files:
             by_disk.setdefault(disk_id, []).append(file_id)
         if not by_disk:
-            return there
+            return
 
         async def look_up(node: ChunkClient, ids: list[bytes]) -> None:
             found: Sequence[bool] = [True] * len(ids)
@@ -134,12 +143,13 @@ class ReadabilityChecker:
                 except TrilithError:
                     return
             there.update(((node.disk_id, file_id), has) for file_id, has in zip(ids, found, strict=True))
+            if not any(_is_chunk_lost(chunk, there, if_silent=False) for chunk in chunks):
+                nursery.cancel_scope.cancel()
 
         async with open_unwrapping_nursery() as nursery:
             for node in self.nodes.responding_daemons():
                 if node.disk_id in by_disk:
                     nursery.start_soon(look_up, node, by_disk[node.disk_id])
-        return there
 
 
 async def _collect_chunk_keys(meta: MetaCalls, name: ObjectName, chunk_keys: set[ChunkKey]) -> None:

@@ -4,10 +4,12 @@ import json
 import re
 
 import pytest
+import trio
 
 import trilith as package
 from api.client.s3 import S3Client
 from api.core.data import readability
+from chunkd.protocol.client import ChunkClient
 from tests.api.cli.jobs.running import with_steward
 from tests.api.cli.served import commands
 from tests.api.migration.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
@@ -210,3 +212,23 @@ async def test_a_copy_can_be_retried_while_the_disks_of_its_source_are_down():
         assert (await copy()).json["size"] == len(OLD)
         await cluster.stop("chunk-3")
         refused(await copy(), 503, "NoCopyReached")
+
+
+async def test_a_copy_does_not_wait_for_a_stalled_drive_if_another_has_the_source(monkeypatch):
+    has_chunks, stalled, answered = ChunkClient.has_chunks, [], []
+
+    async def stall_on_first_disk(node, *arguments, **options):
+        if stalled in ([], [node]):
+            stalled[:] = [node]
+            await trio.sleep_forever()
+        answered.append(node)
+        return await has_chunks(node, *arguments, **options)
+
+    monkeypatch.setattr(readability, "_HEDGE_S", 0)
+    async with running_cluster() as cluster:
+        await cluster.put("/objects/a", OLD)
+        monkeypatch.setattr(ChunkClient, "has_chunks", stall_on_first_disk)
+        assert (await cluster.call("PUT", "/objects/b", headers={"x-copy-source": "default/a"})).json["size"] == len(
+            OLD
+        )
+        assert answered
