@@ -21,9 +21,13 @@ def describe_layout(server: Server, free_bytes: int | None = None) -> str:
         kind = "SSD" if server.is_ssd(one) or one.spins is False else "HDD" if one.spins else ""
         kind *= one.works  # the folder of an unmounted drive is on another drive
         lines.append(f"  {one.folder:{width}}  {human_bytes(one.size_bytes):>10}  {kind:3}  {_role(one)}")
-    usable, scheme = human_bytes(usable_bytes_of_server(server)), server.default.describe()
-    free = "" if free_bytes is None else f"; about {human_bytes(free_bytes)} are free now"
-    lines += [f"  usable: about {usable} in total, with {scheme}{free}", f"  {describe_protection(server)}"]
+    usable, scheme = usable_bytes_of_server(server), server.default.describe()
+    # The status estimates the free space in another way, which may give a little more for empty drives.
+    free = "" if free_bytes is None else f"; about {human_bytes(min(free_bytes, usable))} are free now"
+    lines += [
+        f"  usable: about {human_bytes(usable)} in total, with {scheme}{free}",
+        f"  {describe_protection(server)}",
+    ]
     if server.default.parity < min(server.choices.parity, sum(one.has_objects for one in server.drives) // 2):
         reason = "you have chosen that scheme" if server.choices.fixed_scheme else "more parity would cost space"
         lines.append(f"  the storage class EC:{server.choices.parity} is not met with {scheme}, because {reason}")

@@ -1,5 +1,6 @@
 """The rules of a server's layout, for 1 to 16 drives of mixed sizes, kinds and health."""
 
+import re
 from collections import Counter
 from contextlib import nullcontext
 from copy import replace
@@ -192,6 +193,7 @@ def test_a_drive_that_would_halve_the_space_is_left_out_with_the_reason():
     server = grown(started("8000"), drives("4000", 1)).after
     assert roles(server) == "om -"
     assert "/d1 stores no objects, because a second copy would lower the usable space" in describe_layout(server)
+    assert re.search(r"usable: about (.+) in total.*; about \1 are free now", describe_layout(server, free_bytes=2**60))
     assert roles(plan_improvement(replace(server, choices=Choices("2"), default=Redundancy(1, 1))).after) == "om o"
 
 
