@@ -18,6 +18,7 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, Limits
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Inline, Usage, VersionSelector
 from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting, GetUsage, ListBuckets, UsageFound
@@ -97,11 +98,14 @@ def test_database_and_twin_are_equal_after_every_transaction(tmp_path: Path, see
 
 
 @pytest.mark.parametrize("text", ["k" * 100_000, "\U0010ffff" * 2000, "a\0" * 5000])
-def test_the_longest_text_in_a_query_fits_into_a_key(tmp_path: Path, text: str) -> None:
+def test_the_longest_text_in_a_command_or_query_fits_into_a_key(tmp_path: Path, text: str) -> None:
     store, twin = new_store(tmp_path / "s"), Twin()
     for entry in (BUCKET, put_entry(2, b"1", b"2")):
         store.apply([entry])
         twin.apply(entry)
+    commands = [DeleteObject(text, "k"), DeleteObject("b", text), put(text, b"")]
+    entry = LogEntry(3, batch(START_MS, [envelope(one, key_of(90 + n), START_MS) for n, one in enumerate(commands)]))
+    assert store.apply([entry]) == [twin.apply(entry)]
     data = text.encode()
     queries: list[Query] = [
         GetBucket(text),
