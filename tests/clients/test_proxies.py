@@ -23,7 +23,10 @@ from tests.clients.proxies import (
     proxy,
 )
 from tests.clients.scenarios.steps import KEYS, MIB, content, new_name
+from tests.manual import runs, steps
 from tests.polling import block_until
+from tests.probe.mounted_drives import Drives
+from tests.probe.transcripts import Terminal
 
 __all__ = ["bucket", "proxied", "proxy"]  # fixtures
 
@@ -45,6 +48,17 @@ def test_boto3_does_everyday_work(proxy: Proxy, scenario: str, host: str) -> Non
     line = (environment("aws"), "-m", f"tests.clients.scenarios.{scenario}", proxy.url("", host))
     with tempfile.TemporaryDirectory(prefix="trilith-client-") as folder:
         Programs(proxy.store, Path(folder))(*line, timeout_s=300, cwd=REPOSITORY, environ=environ)
+
+
+@runs("docs/run/tls.md", "trilith login")
+def test_the_command_logs_in_with_both_names(proxy: Proxy, tmp_path: Path) -> None:
+    replace = {f"https://{name}.example.com": proxy.url("", f"{name}.localhost") for name in ("s3", "console")}
+    trust = {"SSL_CERT_FILE": str(proxy.folder / "fullchain.pem")}
+    with Drives(tmp_path) as namespace, Terminal(tmp_path, replace, env=trust, enter=namespace.enter) as terminal:
+        terminal.prepare("echo 127.0.0.1 s3.localhost console.localhost > hosts", "mount --bind hosts /etc/hosts")
+        [login] = steps("docs/run/tls.md", "trilith login")
+        terminal.log_in(login, proxy.store.access.access_key, proxy.store.access.secret_key)
+        assert "leader" in terminal.prepare("trilith ls default && trilith status")
 
 
 def test_odd_keys_arrive_unchanged_in_signed_and_presigned_requests(proxy: Proxy, bucket: str) -> None:

@@ -4,19 +4,24 @@ import hashlib
 import itertools
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import botocore.session
 from botocore.config import Config
 
-from tests.deploy.debian import ROOT, build_file
+from tests.deploy.debian import ROOT, build_file, digest
+from tests.load import load_in_threads
+from tests.manual import steps
+from tests.manual import words as words_of
 from tests.polling import block_until
+from tests.probe.transcripts import Terminal
 
 WAIT_S = 600
 """Only ends a test that would hang."""
@@ -96,6 +101,14 @@ class Engine:
         """Build a target of a checkout's Dockerfile, and return the name of the image."""
         name = f"localhost/trilith-test:{target or 'default'}-{_digest_of_context(checkout)}"
         self.build(name, checkout, [f"--tag={name}", f"--target={target}", f"--file={build_file(checkout)}"])
+        return name
+
+    def image_of_page(self, page: str, place: str) -> str:
+        """Run the `docker build` with which a block of the manual begins, and return the test's name for the image."""
+        command = steps(page, place)[0].command
+        *options, _tag, context = words_of(command)[2:]
+        name = f"localhost/trilith-test:manual-{digest(command)}-{_digest_of_context(ROOT)}"
+        self.build(name, ROOT / context, [*options, name])
         return name
 
     def volume(self) -> str:
@@ -188,6 +201,7 @@ class Compose:
         self.name = _new_name()
         self.variables = variables
         self._engine = engine
+        self._folder = folder
         self._services: dict[str, dict] = {}
         self._overrides = folder / f"{self.name}.json"
         self._overrides.write_text('{"services": {}}')
@@ -206,6 +220,25 @@ class Compose:
     def up(self, *words: str) -> None:
         """Start all services, or the named ones. This does not wait for their health."""
         self("up", "--detach", "--no-build", "--pull=never", *words)
+
+    @contextmanager
+    def terminal(self) -> Iterator[Terminal]:
+        """A terminal in the project's folder, in which `docker compose` acts on this project.
+
+        Without systemd, Podman schedules no health checks, so a thread runs them for `up --wait`.
+        """
+
+        def check_health(_number: int) -> None:
+            for service in [*self._services] if self._engine.is_podman else []:
+                with suppress(Failed):
+                    self._engine("healthcheck", "run", self.container(service).name)
+
+        replace = {"docker compose": shlex.join(map(str, [*self._line, "-f", self._overrides]))}
+        with (
+            load_in_threads(check_health, pause_s=2),
+            Terminal(self._folder, replace, env=self._engine.environment_of_compose | self.variables) as terminal,
+        ):
+            yield terminal
 
     def container(self, service: str) -> Container:
         return Container(self._engine, f"{self.name}-{service}-1")

@@ -13,16 +13,22 @@ import pytest
 from tests.deploy import debian
 from tests.deploy.engine import WAIT_S, Failed, call, repeated
 from tests.folders import DISK, short_folder
+from tests.manual import Step, typed
 from tests.polling import block_until
 from tests.stored.releases import extract_source
 
 _ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive")
 _INSTALL = "apt-get update; apt-get install --yes --no-install-recommends"
-_BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo"
-_BUILD = f"""
+_ANSWER_YES = "echo 'APT::Get::Assume-Yes true;' > /etc/apt/apt.conf.d/yes"
+_BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo; {_ANSWER_YES}"
+_BUILD_RELEASE = f"""
     {_INSTALL} {debian.BUILD_PACKAGES}; "$0" -m venv /opt/build
     bash /mnt/source/.ci/deb/build /opt/build/bin/python /mnt/dist
-    /opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/source
+"""
+_PREPARE_CHECKOUT = f"""
+    {_INSTALL} sudo; {_ANSWER_YES}; cp -a /mnt/source /checkout; cd /checkout; ln -s /mnt/dist dist
+    "$0" -m venv .venv; touch .venv/installed .venv/installed-tools  # the build needs no tools of `make setup`
+    .venv/bin/pip wheel --no-deps --wheel-dir dist .
 """
 
 
@@ -37,6 +43,10 @@ class Host:
         shell = ["runuser", "-u", user, "--", "bash", "-ec", f"cd; {script}"]
         return call("nsenter", f"--target={self.pid}", "--all", *_ENVIRONMENT, *shell, merged=True)
 
+    def follow(self, steps: list[Step], folder: str = "") -> None:
+        """Run commands of the manual in a folder, as the administrator `ann`."""
+        self("\n".join(["set -o pipefail", f"cd {folder}", *(typed(step.command) for step in steps)]), "ann")
+
     def retry(self, script: str) -> str:
         return repeated(lambda: self(script))
 
@@ -47,8 +57,13 @@ class Host:
         return str(failed.value).partition("\nexit code ")[2]
 
 
-def build_package(checkout: Path, output: Path) -> None:
-    """Build the package and the wheel of a checkout into a new folder. The hosts do not get the tools for that."""
+def build_package(checkout: Path, output: Path, commands: list[Step]) -> None:
+    """Build the wheel of a checkout, and with these commands of the manual its package, into a new folder."""
+    _build(checkout, output, "\n".join([_PREPARE_CHECKOUT, *(typed(step.command) for step in commands)]))
+
+
+def _build(checkout: Path, output: Path, script: str) -> None:
+    """Run a script in a container of its own, so that the hosts do not get its tools. `$0` is a Python."""
     output.mkdir()
     binds = [f"--bind={output}:/mnt/dist", f"--bind-ro={checkout}:/mnt/source"]
     if (checkout / ".ci/deb/trilith").read_text().startswith("#!/usr/bin/python3"):
@@ -59,7 +74,7 @@ def build_package(checkout: Path, output: Path) -> None:
         debian.sources(checkout)
         binds.append(f"--bind-ro={debian.python_for_tree(debian.python_of_image(checkout))}:/opt/python")
     with _container(*binds, "--setenv=DPKG_DEB_COMPRESSOR_TYPE=none") as nspawn:
-        subprocess.run([*nspawn, "sh", "-ec", _BUILD, python], stdin=subprocess.DEVNULL, check=True)
+        subprocess.run([*nspawn, "sh", "-ec", script, python], stdin=subprocess.DEVNULL, check=True)
 
 
 def package_of_release(commit: str) -> Path:
@@ -68,7 +83,7 @@ def package_of_release(commit: str) -> Path:
     with debian.locked("package"), short_folder(DISK) as work:
         if not folder.exists():
             extract_source(commit, work / "source")
-            build_package(work / "source", work / "built")
+            _build(work / "source", work / "built", _BUILD_RELEASE)
             shutil.copytree(work / "built", draft := folder.with_suffix(".draft"), dirs_exist_ok=True)
             draft.rename(folder)
     return folder
@@ -88,6 +103,7 @@ def booted(packages: Path) -> Iterator[Host]:
             try:
                 host = Host(block_until(lambda: _systemd_below(process.pid), retried=(OSError,)))
                 host.retry("systemctl is-active multi-user.target")
+                host("useradd --create-home ann; echo 'ann ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/ann")
                 yield host
             finally:
                 process.terminate()

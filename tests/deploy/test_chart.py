@@ -15,6 +15,7 @@ from tests.deploy.debian import ROOT
 from tests.deploy.engine import WAIT_S, s3_client
 from tests.deploy.kubernetes import Kubelet, Namespace, control_plane
 from tests.folders import short_folder
+from tests.manual import runs, steps, words
 from tests.polling import block_until
 from tests.seeded import random_bytes
 from tests.stored.releases import RELEASES, extract_source
@@ -22,6 +23,7 @@ from tests.stored.releases import RELEASES, extract_source
 pytestmark = pytest.mark.skipif(os.getuid() != 0, reason="the volumes of pods belong to root")
 
 CHART = ROOT / "cluster" / "helm"
+PAGE = "docs/run/containers.md"
 PODS = [f"trilith-{number}" for number in range(3)]
 BODY = random_bytes(200_000)
 
@@ -85,8 +87,16 @@ def pod_of(found):
     return found["spec"]["template"]["spec"]
 
 
-def test_the_default_values_make_a_cluster_that_grows_its_volumes_and_keeps_two_pods(namespace, kubelet):
-    notes = deploy(namespace, kubelet)
+@runs(PAGE, "Kubernetes", "Expand the volumes")
+def test_the_default_values_make_a_cluster_that_grows_its_volumes_and_keeps_two_pods(namespace, kubelet, image):
+    def follow(step):
+        notes = namespace.helm(*words(step.command, {"cluster/helm": CHART, "REGISTRY": "registry.test"})[1:])
+        kubelet.wait(lambda: is_rolled_out(namespace))
+        return notes
+
+    push, install, upgrade, _logs = steps(PAGE, "Kubernetes", "Expand the volumes")
+    kubelet.images[push.command.split()[-1].replace("REGISTRY", "registry.test")] = image
+    notes = follow(install)
     commands = [line.partition(" exec ")[2].split() for line in notes.splitlines() if " exec " in line]
     assert commands
     for pod, _, *command in commands:
@@ -94,7 +104,7 @@ def test_the_default_values_make_a_cluster_that_grows_its_volumes_and_keeps_two_
     client(kubelet, PODS[0]).put_object(Bucket="default", Key="key", Body=BODY)
 
     before = namespace.get("secrets/trilith-join"), [kubelet.containers[pod].name for pod in PODS]
-    assert "New volumes get 200Gi" in deploy(namespace, kubelet, "--set=storage.size=200Gi")
+    assert "New volumes get 200Gi" in follow(upgrade)
     assert sizes(namespace) == ["200Gi"] * 4
     namespace.helm("rollback", "trilith")
     kubelet.wait(lambda: is_rolled_out(namespace))
@@ -156,6 +166,7 @@ def test_a_pod_of_any_user_takes_settings_and_keeps_a_volume_that_cannot_grow(na
     assert pod.run("trilith", "cat", "photos/key") == BODY.hex()
 
 
+@runs(PAGE, "Ingress with Traefik")
 def test_a_slow_upload_odd_keys_and_gzip_pass_through_traefik(namespace, kubelet, folder, monkeypatch):
     traefik.install_resources(namespace)
     trust = traefik.create_tls_secret(namespace, folder, "tls")

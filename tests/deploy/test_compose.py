@@ -15,6 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from tests.deploy.debian import ROOT
 from tests.deploy.engine import WAIT_S, Failed, s3_client
 from tests.load import load_in_threads
+from tests.manual import file_of, runs
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -185,13 +186,26 @@ def test_the_second_host_is_needed_and_two_empty_hosts_wait_for_a_recovery(engin
     hosts.check_whole()
 
 
-def test_the_first_start_builds_the_image_once_for_all_services(engine, folder):
+@runs("docs/run/containers.md", "Docker Compose")
+def test_the_first_start_builds_the_image_once_for_all_services_and_an_upgrade_builds_it_again(engine, folder, image):
     (folder / "secret").touch()
-    (folder / "Dockerfile").write_text(f"FROM {engine.base().name}\nLABEL built-by=compose\n")
-    project = engine.compose(
-        ROOT / "compose.yaml", folder, f"localhost/trilith-test:{folder.name}", DOCKER_BUILDKIT="0"
-    )
+    name = f"localhost/trilith-test:{folder.name}"
+    project = engine.compose(ROOT / "compose.yaml", folder, name, DOCKER_BUILDKIT="0")
     services = json.loads(project("config", "--format=json"))["services"]
     assert [name for name, service in services.items() if "build" in service] == ["trilith-1"]
-    project("up", "--no-start")
-    assert [project.container(name).inspect()["Config"]["Labels"]["built-by"] for name in services] == ["compose"] * 3
+    with project.terminal() as terminal:
+        for label, place in (("first", "openssl rand"), ("second", "docker compose build")):
+            (folder / "Dockerfile").write_text(f"FROM {image}\nLABEL build={label}\n")
+            terminal.follow("docs/run/containers.md", place)
+            assert [project.container(one).inspect()["Config"]["Labels"]["build"] for one in services] == [label] * 3
+            assert [probe(host, "cluster/read") for host in PORTS] == [200] * 3
+
+
+@runs("docs/run/server.md", "With Docker Compose")
+def test_the_compose_file_of_a_server_starts_and_saves_a_backup(engine, folder, minio_image):
+    text = file_of("docs/run/server.md", "yaml").replace("/mnt/backup", "./backup").replace('"900', '"127.0.0.1:900')
+    (folder / "compose.yaml").write_text(text)
+    (folder / ".env").write_text("ROOT_PASSWORD=-")  # Compose lists the services only with a value
+    with engine.compose(folder / "compose.yaml", folder, minio_image).terminal() as terminal:
+        terminal.follow("docs/run/server.md", "With Docker Compose")
+    assert any((folder / "backup").iterdir())

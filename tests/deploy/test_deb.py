@@ -1,6 +1,6 @@
 """The Debian package under systemd, with commands that an administrator types with `sudo`.
 
-The tests share one host. It begins with the package of the last release, which the fixture upgrades.
+Most tests share one host. It begins with the package of the last release, which the fixture upgrades.
 """
 
 import json
@@ -14,31 +14,42 @@ from tests.deploy.debian import ROOT
 from tests.deploy.engine import call
 from tests.deploy.systemd_host import booted, build_package, package_of_release
 from tests.folders import DISK, short_folder
+from tests.manual import runs, steps
 from tests.stored.releases import RELEASES
 
 pytestmark = pytest.mark.skipif(
     os.getuid() != 0 or not shutil.which("systemd-nspawn"), reason="needs root and `.ci/packages deploy`"
 )
 
+PAGE = "docs/install.md"
 HOME = "/var/lib/trilith"
 PYTHON = "trilith-python"
 INSTALL = "apt-get install --yes --reinstall --no-install-recommends"
 
 
 @pytest.fixture(scope="module")
-def host():
-    with short_folder(DISK) as packages:
-        packages.chmod(0o755)
-        shutil.copytree(package_of_release(RELEASES[-1].commit), packages / "old")
-        build_package(ROOT, packages / "new")
-        with booted(packages) as made:
-            upgrade_from_last_release(made)
-            yield made
+def packages():
+    """A folder with a `checkout`, and with the `old` and the `new` package."""
+    with short_folder(DISK) as folder:
+        folder.chmod(0o755)
+        shutil.copytree(package_of_release(RELEASES[-1].commit), folder / "old")
+        for name in call("git", "-C", ROOT, "ls-files", ":!tests").splitlines():
+            (folder / "checkout" / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, folder / "checkout" / name)
+        build_package(folder / "checkout", folder / "new", steps(PAGE, "Debian package")[:2])
+        (folder / "checkout/dist").symlink_to("../new")
+        yield folder
+
+
+@pytest.fixture(scope="module")
+def upgraded_host(packages):
+    with booted(packages) as made:
+        upgrade_from_last_release(made)
+        yield made
 
 
 def upgrade_from_last_release(host):
     host(f"""
-        useradd --create-home ann; echo 'ann ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/ann
         {INSTALL} /mnt/dist/old/*.deb
         cd /; sudo -u trilith trilith init {HOME} --port 443 --transport tcp
         chmod 600 {HOME}/cluster.toml  # as under the unit's umask
@@ -56,9 +67,10 @@ def upgrade_from_last_release(host):
     host(f"{INSTALL} curl")  # after that check, because curl brings libldap
 
 
-@pytest.fixture(autouse=True)
-def service_stays_whole(host):
-    yield
+@pytest.fixture
+def host(upgraded_host):
+    """The shared host, whose service must stay whole."""
+    yield (host := upgraded_host)
     assert host(f"find {HOME} ! -user trilith; find /tmp -name 'trilith-input-*'") == ""
     host.retry("trilith cat default/key | cmp - <(seq 9999)")
 
@@ -76,6 +88,29 @@ def assert_unprivileged(host, pid):
 
 def new_drive(host, point):
     host(f"mkdir -p {point}; mount -t tmpfs -o mode=755,size=8g tmpfs {point}; mkdir -m 700 {point}/lost+found")
+
+
+@runs(PAGE, "systemd", "Debian package")
+@runs("docs/use/edge.md", "sudo install")
+def test_a_new_host_is_set_up_by_the_manual_with_pip_and_then_with_the_package_and_an_edge(packages):
+    with booted(packages) as host:
+        host("ln -s /mnt/python/bin/python3 /usr/local/bin/python3.15")
+        host.follow(steps(PAGE, "systemd"), "/mnt/dist/checkout")
+        assert_unprivileged(host, main_pid(host))
+        host("date | sudo /opt/trilith/bin/trilith put - default/key", "ann")
+        host("systemctl disable --now trilith; rm -r /etc/systemd/system/trilith.service /{opt,srv}/trilith")
+        host("userdel trilith")
+
+        host.follow(steps(PAGE, "Debian package")[2:], "/mnt/dist/checkout")
+        assert_unprivileged(host, main_pid(host))
+        host(f"""
+            {INSTALL} curl; trilith bucket set default --access public-read; seq 9999 | trilith put - default/key
+            trilith edge add near > ~ann/token.txt; mkdir -p /etc/trilith; cd /etc/trilith
+            openssl req -x509 -newkey rsa:2048 -noenc -keyout - -subj /CN=edge -addext subjectAltName=IP:127.0.0.2 \
+              > edge.pem
+        """)
+        host.follow(steps("docs/use/edge.md", "sudo install"))
+        host("curl --fail --cacert /etc/trilith/edge.pem https://127.0.0.2/default/key | cmp - <(seq 9999)")
 
 
 def test_the_service_runs_in_its_sandbox_and_commands_find_it(host):

@@ -8,6 +8,7 @@ import pytest
 from tests.clients.environments import FOLDER, environment
 from tests.deploy.debian import online
 from tests.deploy.engine import Failed, call, s3_client
+from tests.manual import runs, steps, words
 
 DATA = "stored in chunks\n" * 1000
 PUT, GET = ("trilith", "put", "-", "default/key"), ("trilith", "cat", "default/key")
@@ -90,15 +91,28 @@ def test_the_health_check_fails_without_a_server(engine, image):
         container.run(*container.inspect()["Config"]["Healthcheck"]["Test"][1:])
 
 
-def test_a_container_runs_an_edge_for_another_host(engine, image):
+@runs("docs/run/containers.md", "The image")
+def test_the_arguments_of_the_manual_publish_both_ports(engine):
+    _, run = steps("docs/run/containers.md", "The image")
+    image = engine.image_of_page("docs/run/containers.md", "The image")
+    replace = {"-p ": "-p 127.0.0.1:", "store:": f"{engine.volume()}:", "trilith": image}
+    container = engine.start(*words(run.command, replace)[2:])
+    container.wait_healthy()
+    for port in (9000, 9001):
+        assert httpx2.get(f"{container.url(port)}/minio/health/live", trust_env=False).is_success
+
+
+@runs("docs/use/edge.md", "podman run")
+def test_a_container_runs_an_edge_for_another_host(engine, image, monkeypatch):
     network = f"--network={engine.network()}"
     origin = engine.start(network, image)
     origin.wait_healthy()
     origin.retry(*PUT, given=DATA)
     origin.run("trilith", "bucket", "set", "default", "--access", "public-read")
-    token = origin.run("trilith", "edge", "add", "near").strip()
-    words = ["edge", "run", "/data", "--s3-listen", "0.0.0.0", "--insecure-listen"]
-    edge = engine.start(network, f"--env=TRILITH_EDGE_TOKEN={token}", image, *words)
+    monkeypatch.setenv("TRILITH_EDGE_TOKEN", origin.run("trilith", "edge", "add", "near").strip())
+    [step] = steps("docs/use/edge.md", "podman run")
+    replace = {"-p ": "-p 127.0.0.1:", "cache:": f"{engine.volume()}:", "trilith": image}
+    edge = engine.start(network, *words(step.command, replace)[2:])
     edge.wait_healthy()
     assert origin.retry("curl", "--fail", "--silent", f"http://{edge.name}:9000/default/key") == DATA
     assert edge.stop() == 0

@@ -15,29 +15,31 @@ from tests.clients.proxies import make_certificate
 from tests.deploy.debian import ROOT
 from tests.deploy.engine import Container
 from tests.deploy.kubernetes import Namespace
+from tests.manual import steps, words
 
 _KINDS = (
     *("IngressRoute", "IngressRouteTCP", "IngressRouteUDP", "Middleware", "MiddlewareTCP"),
     *("ServersTransport", "ServersTransportTCP", "TLSOption", "TLSStore", "TraefikService"),
 )
+_GROUPS = dict.fromkeys(_KINDS, ("traefik.io", "v1alpha1")) | {"HelmChartConfig": ("helm.cattle.io", "v1")}
 
 
 def install_resources(namespace: Namespace) -> None:
-    """Define Traefik's custom resources, without their schemas. Traefik does not start unless all of them exist."""
+    """Define the custom resources of Traefik and k3s, without their schemas. Traefik starts only if all exist."""
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     definitions = [
         {
             "apiVersion": "apiextensions.k8s.io/v1",
             "kind": "CustomResourceDefinition",
-            "metadata": {"name": f"{kind.lower()}s.traefik.io"},
+            "metadata": {"name": f"{kind.lower()}s.{group}"},
             "spec": {
-                "group": "traefik.io",
+                "group": group,
                 "scope": "Namespaced",
                 "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-                "versions": [{"name": "v1alpha1", "served": True, "storage": True, "schema": schema}],
+                "versions": [{"name": version, "served": True, "storage": True, "schema": schema}],
             },
         }
-        for kind in _KINDS
+        for kind, (group, version) in _GROUPS.items()
     ]
     namespace.kubectl("apply", "-f-", given="".join(map(json.dumps, definitions)))
     namespace.kubectl("wait", "--for=condition=established", "--timeout=10m", "crd", "--all")
@@ -62,7 +64,9 @@ def running(namespace: Namespace, pod: Container, folder: Path):
     }
     namespace.send("POST", "endpointslices", endpoints, "apis/discovery.k8s.io/v1").raise_for_status()
 
-    example = yaml.safe_load((ROOT / "docs/examples/traefik-k3s.yaml").read_text())
+    [step] = steps("docs/run/containers.md", "Ingress with Traefik")
+    apply = words(step.command, {"docs/": f"{ROOT}/docs/"})[1:]
+    example = json.loads(namespace.kubectl("--namespace=kube-system", *apply, "--output=json"))
     plain, secure = free_loopback_ports(2)
     line = [program("traefik"), "--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"]
     line += [f"--entryPoints.web.address=127.0.0.1:{plain}", f"--entryPoints.websecure.address=127.0.0.1:{secure}"]

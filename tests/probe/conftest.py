@@ -1,7 +1,10 @@
 """Fixtures of the probe tests: clusters of real processes, each in its own folder, and HTTP clients for them."""
 
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -70,6 +73,23 @@ def roles(folder: Path) -> Iterator[ClusterProcesses]:
 def http_to(roles: ClusterProcesses) -> Http:
     """An HTTP client with the root key of the cluster `roles`."""
     return Http(roles.access())
+
+
+@pytest.fixture
+def webhook() -> Iterator[SimpleNamespace]:
+    """A webhook for a test without an event loop: its `url`, and the `bodies` that it has accepted."""
+    bodies = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            bodies.append(self.rfile.read(int(self.headers["content-length"])))
+            self.send_response_only(204)
+            self.end_headers()
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield SimpleNamespace(url=f"http://127.0.0.1:{server.server_port}/hook", bodies=bodies)
+        server.shutdown()
 
 
 @pytest.hookimpl(wrapper=True)

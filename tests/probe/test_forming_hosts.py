@@ -10,16 +10,22 @@ import pytest
 from chaos.sim.machine.programs import line_callbacks
 from chaos.sim.machine.scheduler import WORLD
 from tests.driver import NEEDED, wait
+from tests.manual import runs, steps, words
+from tests.probe.transcripts import Terminal
 
 pytestmark = pytest.mark.probe
 
+IN_THE_MANUAL = "docs/run/containers.md", "Form a cluster automatically"
+STOPPING = "docs/run/operate.md", "until curl"
 FORMED_S = 300
 READY = "Trilith is ready.\n"
 
 
 def autojoin(site, server, listed, declarations):
-    files = ("--secret-file", site.mode.root / "secret", "--apply", declarations)
-    return server.begin("autojoin", server.folder, "--hosts", ",".join(one.address for one in listed), *files)
+    [step] = steps(*IN_THE_MANUAL)
+    replace = {"/srv/trilith": server.folder, "/etc/trilith": site.mode.root}
+    replace["10.0.0.1,10.0.0.2,10.0.0.3"] = ",".join(one.address for one in listed)
+    return server.begin(*words(step.command, replace)[1:], "--apply", declarations)
 
 
 def have_joined(servers):
@@ -27,6 +33,8 @@ def have_joined(servers):
 
 
 @NEEDED
+@runs(*IN_THE_MANUAL)
+@runs(*STOPPING)
 def test_three_hosts_with_a_secret_form_a_cluster(site, tmp_path):
     @contextmanager
     def running(order):
@@ -47,6 +55,8 @@ def test_three_hosts_with_a_secret_form_a_cluster(site, tmp_path):
     with running(servers):
         assert sorted(one.members().values()) == [server.address for server in servers]
         three.run("get", "default/kept", tmp_path / "read")
+        with Terminal(tmp_path, env={"TRILITH_DIR": str(three.folder)}, enter=three.enter) as terminal:
+            terminal.follow(*STOPPING)
     assert (tmp_path / "read").read_bytes() == data.read_bytes()
 
 

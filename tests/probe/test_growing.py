@@ -18,6 +18,7 @@ from cluster.config import FILE_NAME, load
 from cluster.local.public import CA_URL_PATH, key_pin
 from tests.driver import NEEDED, Http, join, wait
 from tests.load import load_in_threads
+from tests.manual import runs, steps, words
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 from tests.stored import unpack
@@ -26,6 +27,7 @@ from trilith._client.settings import ConnectionSettings
 pytestmark = pytest.mark.probe
 
 TIMEOUT_S = 400
+IN_THE_MANUAL = "docs/run/hosts.md", "Grow a cluster on one machine"
 
 
 def wait_safe(server, count="three"):
@@ -99,6 +101,7 @@ def start_released(site, server):
         pytest.param("released", marks=[NEEDED, pytest.mark.long]),
     ],
 )
+@runs(*IN_THE_MANUAL)
 def test_a_cluster_on_one_machine_grows_under_writes(site, start):
     def check(client, bucket, number):
         assert call(client, "GET", f"/{bucket}/{number}") == data[number:]
@@ -121,7 +124,8 @@ def test_a_cluster_on_one_machine_grows_under_writes(site, start):
     before, client, data, stored = one.pids(), one.http, random_bytes(1_200_000), []
     with load_in_threads(write, pause_s=1) as rounds:
         wait(lambda: rounds[0] > 2)
-        invite = ("host", "add", "--address", one.address)
+        [step] = steps(*IN_THE_MANUAL)
+        invite = words(step.command, {"10.0.0.1": one.address})[1:]
         with one.invitation(*invite, is_used=False):
             pass
         with one.invitation(*invite) as token:

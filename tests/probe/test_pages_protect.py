@@ -7,16 +7,20 @@ import pytest
 
 from cluster.ports import free_loopback_ports
 from tests.clients.environments import program
-from tests.migration.stores import ROOT, VARIABLES, Service, Store
+from tests.manual import Step, file_of, runs, steps
+from tests.migration.stores import ENCODING, ROOT, VARIABLES, Service, Store
 from tests.polling import block_until
-from tests.probe.transcripts import Step, Terminal, steps
+from tests.probe.transcripts import Terminal, on_cluster, printed_key
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
 CAT = random_bytes(2_700_000)
 KEY = "/photos/2026/cat.jpg"
-START = Step("", "trilith server /data", "...\nTrilith is ready.\n")
+START = Step("trilith server /data")
+OPERATE, BACKUP, SECOND_SITE = "docs/run/operate.md", "docs/protect/backup.md", "docs/protect/second-site.md"
+MINIO, IMPORT = "docs/move/minio.md", "docs/move/import-export.md"
+FREE_PORTS = "--port 0 --admin-port 0"
 
 
 class Machine(Terminal):
@@ -25,12 +29,9 @@ class Machine(Terminal):
     def __init__(self, folder, replace=None):
         [port], self.data = free_loopback_ports(1), folder / "data"
         self.store = Store(f"http://127.0.0.1:{port}")
-        confirmed = {
-            f"{command} --dir /data": f"{command} --yes --dir {self.data}" for command in ("promote", "resume")
-        }
         variables = VARIABLES | {"MINIO_ADDRESS": f"127.0.0.1:{port}", "TRILITH_DIR": str(self.data)}
         variables["XDG_STATE_HOME"] = str(folder / "state")
-        super().__init__(folder, {"/data": self.data, **confirmed, **(replace or {})}, env=variables)
+        super().__init__(folder, {"/data": self.data, **(replace or {})}, env=variables)
         (folder / "password.txt").write_text(ROOT[1])
 
 
@@ -47,36 +48,109 @@ def minio(folder):
     return Service([program("minio")], [folder], VARIABLES)
 
 
-def test_operate(folder):
-    page = "docs/run/operate.md"
-    with Machine(folder) as machine:
-        text = (Path(__file__).parents[2] / page).read_text()
-        (folder / "site.toml").write_text(re.search("```toml\n(.*?)```", text, re.DOTALL)[1])
+ON_A_SERVER = ("Status", "Alerts", "Prometheus and Grafana", "Configuration as code", "The clock")
+
+
+@runs(OPERATE, *ON_A_SERVER, "trilith backup", "trilith level")
+def test_operate(folder, webhook):
+    with Machine(folder, {"https://chat.example.com/hooks/ID": webhook.url}) as machine:
+        (folder / "site.toml").write_text(file_of(OPERATE, "toml"))
         machine.type(START)
-        machine.follow(page)
+        machine.follow(OPERATE, *ON_A_SERVER, "trilith backup", "trilith level")
+    assert webhook.bodies
 
 
+WHILE_SERVING = ("Back up and restore", "Restore objects", "Practice a restore")
+
+
+@runs(BACKUP, *WHILE_SERVING, "Restore everything")
 def test_a_backup_is_restored_on_an_empty_machine(folder):
-    page, backup = "docs/protect/backup.md", {"/mnt/backup": folder / "backup"}
-    with Machine(folder / "old", backup | {"/srv/trial": folder / "trial"}) as old:
-        old.callback(old.run, f"trilith down {folder / 'trial'}")
+    replace = {"/mnt": folder / "mnt", "/srv": folder / "srv", "/mnt/c": f"{folder}/mnt/c {FREE_PORTS}"}
+    with Machine(folder / "old", replace) as old:
+        old.callback(old.run, f"trilith down {folder}/srv/trial")
         old.type(START)
+        old.prepare("mkdir /mnt /srv")
         put_cat(old.store)
-        for step in steps(page):
-            if "/mnt/drive" not in step.command:
-                old.type(step)
+        old.follow(BACKUP, *WHILE_SERVING)
     assert (folder / "old/pictures/cat.jpg").read_bytes() == CAT
-    drives = {"/mnt/drive": folder / "drive", "resume --dir": "resume --yes --dir"}
-    with Machine(folder / "new", backup | drives) as new:
-        new.follow(page, "Restore everything")
+    with Machine(folder / "new", replace) as new:
+        new.callback(new.run, f"trilith down {folder}/srv/new")
+        new.answer = f"{ROOT[1]}\ny"
+        new.follow(BACKUP, "Restore everything")
         assert has_cat(new.store)
+        new.prepare("trilith cat photos/2026/cat.jpg --dir /srv/new | cmp - ../old/pictures/cat.jpg")
 
 
+@runs(BACKUP, "Back up only the metadata")
+def test_a_cluster_is_rolled_back_to_its_saved_metadata(folder):
+    replace = {"OLD": "old", "NEW": "new", "--detach": f"--detach {FREE_PORTS}"}
+    with Terminal(
+        folder, replace, env={"TRILITH_DIR": "old", "TRILITH_BACKUP_PASSWORD": "a long password"}
+    ) as terminal:
+        terminal.callback(terminal.run, "trilith down old; trilith down new")
+        terminal.prepare("trilith up --detach", "trilith backup password")
+        terminal.prepare("seq 99999 > numbers", "trilith put numbers default/kept")
+        save, down, restore, adopt, *others = steps(BACKUP, "Back up only the metadata")
+        terminal.type(save)
+        terminal.prepare("trilith put numbers default/later")
+        terminal.type(down)
+        terminal.type(restore)
+        for number in (1, 2, 3):
+            terminal.replace["chunk-1"] = f"chunk-{number}"
+            terminal.type(adopt)
+        for step in others:
+            terminal.type(step)
+        terminal.prepare("trilith cat default/kept --dir new | cmp - numbers")
+        assert "later" not in terminal.prepare("trilith ls default --dir new")
+
+
+@pytest.mark.clients
+@runs(BACKUP, "Copy objects as ordinary files")
+def test_objects_are_copied_as_files_and_by_restic_and_rclone(folder):
+    backup = folder / "backup"
+    with on_cluster(folder) as terminal:
+        (folder / "cat ü.jpg").write_bytes(CAT)
+        terminal.replace |= {"ID=...": "ID=$AWS_ACCESS_KEY_ID", "KEY=...": "KEY=$AWS_SECRET_ACCESS_KEY"}
+        terminal.replace["/mnt/backup"] = backup
+        terminal.prepare("trilith bucket add photos", "trilith put cat*.jpg photos/2026/", "unset TRILITH_DIR")
+        terminal.prepare("mkdir backup && echo of the test > backup/password")
+        terminal.prepare("export RCLONE_CONFIG_OTHER_TYPE=alias RCLONE_CONFIG_OTHER_REMOTE=~/other")
+        terminal.follow(BACKUP, "Copy objects as ordinary files")
+    for copy in (backup, Path(f"{backup}/restored{backup}"), folder / "other"):
+        assert (copy / "photos/2026/cat ü.jpg").read_bytes() == CAT
+
+
+@runs(SECOND_SITE, "Bucket replication", "Verify the replicas")
+@runs(BACKUP, "Back up to a bucket")
+def test_another_site_gets_the_replicas_of_a_bucket_and_a_backup(folder):
+    with on_cluster(folder) as second, Machine(folder / "first") as first:
+        (folder / "replicas.json").write_text(file_of(SECOND_SITE, "json"))
+        url = second.prepare("echo -n $AWS_ENDPOINT_URL")
+        first.replace |= {"https://s3.second.example:9000": url, "https://s3.second.example": url}
+        first.type(START)
+        put_cat(first.store)
+
+        def use_key(printed):
+            first.replace["ACCESS_KEY"], secret = printed_key(printed)
+            (folder / "first/secret.txt").write_text(f"{secret}\n")
+
+        use_key("".join(map(second.type, steps(SECOND_SITE, "trilith bucket add"))))
+        first.follow(SECOND_SITE, "trilith target add second", "Verify the replicas")
+        second.prepare("trilith get photos/2026/cat.jpg replica")
+
+        second.prepare("trilith bucket add vault")
+        use_key(second.prepare("trilith user add saver --bucket vault --permissions list,read,write,delete"))
+        first.follow(BACKUP, "Back up to a bucket")
+        second.prepare(f"trilith backup get {url}/vault photos/2026/ pictures --password-file first/password.txt")
+    assert (folder / "replica").read_bytes() == (folder / "pictures/cat.jpg").read_bytes() == CAT
+
+
+@runs(SECOND_SITE, "Standby", "Promote the standby", "If the primary is lost", "Fail back")
 def test_a_standby_is_promoted_and_the_primary_takes_over_again(folder):
-    page = "docs/protect/second-site.md"
+    page = SECOND_SITE
 
     def add_standby(primary, standby, add, start):
-        _, printed = primary.run(add.command.replace("/data", str(primary.data)))
+        printed = primary.type(add)
         standby.replace["TOKEN"] = re.search(r"trilith-standby-\S+", printed)[0]
         standby.type(start)
         block_until(lambda: primary.run("trilith standby list")[1], lambda shown: "current" in shown)
@@ -97,11 +171,17 @@ def test_a_standby_is_promoted_and_the_primary_takes_over_again(folder):
         assert has_cat(first.store)
         assert first.store.must("GET", "/photos/later").body == b"at the second site"
 
+        add_standby(first, second, add, start)
+        first.stop_server()
+        second.follow(page, "If the primary is lost")
+        assert has_cat(second.store)
+
 
 @pytest.mark.clients
+@runs(MINIO, "trilith import", "trilith server")
 def test_a_server_takes_over_from_minio(folder):
     with Machine(folder) as machine:
-        plan, start = steps("docs/move/minio.md")
+        plan, start = steps(MINIO, "trilith import", "trilith server")
         with minio(machine.data) as old:
             put_cat(old.ready())
             machine.type(plan)
@@ -109,7 +189,11 @@ def test_a_server_takes_over_from_minio(folder):
         assert has_cat(machine.store)
 
 
+OVER_THE_NETWORK = ("Import from a running store", "Export", "What an export deletes")
+
+
 @pytest.mark.clients
+@runs(IMPORT, *OVER_THE_NETWORK)
 def test_a_running_store_is_imported_and_exported(folder):
     with minio(folder / "source") as source, minio(folder / "target") as target:
         put_cat(source.ready())
@@ -118,6 +202,18 @@ def test_a_running_store_is_imported_and_exported(folder):
         with Machine(folder / "home", replace | {"mc admin": f"{program('mc')} admin"}) as machine:
             machine.run(f"export MC_HOST_OLD={source.store.url.replace('//', f'//{ROOT[0]}:{ROOT[1]}@')}")
             machine.type(START)
-            machine.follow("docs/move/import-export.md")
+            machine.follow(IMPORT, *OVER_THE_NETWORK)
             assert has_cat(machine.store)
         assert has_cat(target.store)
+
+
+@pytest.mark.clients
+@runs(IMPORT, "Import from MinIO's drives")
+def test_the_drives_of_a_stopped_minio_are_imported(folder):
+    with Service([program("minio")], [f"{folder}/drive{{1...4}}"], VARIABLES | ENCODING) as old:
+        put_cat(old.ready())
+    replace = {f"{name}=...": f"{name}={value}" for name, value in (VARIABLES | ENCODING).items()}
+    with Machine(folder / "home", replace | {"/mnt": folder}) as machine:
+        machine.type(START)
+        machine.follow(IMPORT, "Import from MinIO's drives")
+        assert has_cat(machine.store)

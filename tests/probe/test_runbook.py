@@ -1,7 +1,5 @@
 """The commands of docs/run/troubleshooting.md work as written, each after the fault that it is for."""
 
-import re
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,26 +10,24 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
 from tests.long_timeouts import init_cluster
+from tests.manual import runs, steps, words
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
 
-DOCS = Path(__file__).parents[2] / "docs"
+FAULTS, SECOND_SITE = "docs/run/troubleshooting.md", "docs/protect/second-site.md"
 BODIES = {f"/objects/{size}": Random(size).randbytes(size) for size in (5_000, 300_000, 9_000_000)}
 
 
-def commands(title: str, page: str = "run/troubleshooting.md") -> list[str]:
-    """The commands of a section, without those that only watch."""
-    section = (DOCS / page).read_text().split(f"## {title}\n")[1].split("\n##")[0]
-    blocks = re.findall(r"```\n(.*?)```", section, re.DOTALL)
-    return [line for block in blocks for line in block.splitlines() if "--watch" not in line]
+def commands(title: str, page: str = FAULTS) -> list[str]:
+    return [step.command for step in steps(page, title)]
 
 
-def run(cluster: LocalCluster, line: str) -> None:
-    """Run a command of the page. Its folders are those of the test."""
-    program, *words = shlex.split(line.replace("$TRILITH_DIR", str(cluster.folder)))
+def run(cluster: LocalCluster, line: str, replace: dict[str, object] | None = None) -> None:
+    """Run a command of the page, and answer its question with yes. Its folders are those of the test."""
+    program, *arguments = words(line, {"$TRILITH_DIR": cluster.folder, **(replace or {})})
     assert program == "trilith"
-    trilith(*words, env={"TRILITH_DIR": str(cluster.folder)})
+    trilith(*arguments, input="y\n", env={"TRILITH_DIR": str(cluster.folder)})
 
 
 def wait_for_nodes(cluster: LocalCluster, count: int) -> None:
@@ -66,6 +62,7 @@ def lose_disk(cluster: LocalCluster, name: str) -> None:
 
 
 @pytest.mark.guarantee
+@runs(FAULTS, "A disk is lost")
 def test_a_lost_disk_is_replaced(folder: Path) -> None:
     with filled(init_cluster(folder)) as cluster:
         lose_disk(cluster, "chunk-2")
@@ -76,6 +73,7 @@ def test_a_lost_disk_is_replaced(folder: Path) -> None:
 
 
 @pytest.mark.simulated
+@runs(FAULTS, "A disk is lost, and cannot be replaced in place")
 def test_a_lost_node_is_removed_and_another_one_added(folder: Path) -> None:
     with filled(folder, "--chunkds", "4") as cluster:
         lose_disk(cluster, "chunk-2")
@@ -86,6 +84,7 @@ def test_a_lost_node_is_removed_and_another_one_added(folder: Path) -> None:
 
 
 @pytest.mark.simulated
+@runs(FAULTS, "A member is corrupt, or its disk is lost")
 def test_a_corrupt_member_is_replaced(folder: Path) -> None:
     with filled(folder) as cluster:
         lose_disk(cluster, "meta-2")
@@ -95,17 +94,19 @@ def test_a_corrupt_member_is_replaced(folder: Path) -> None:
 
 
 @pytest.mark.simulated
+@runs(FAULTS, "The quorum is lost")
 def test_a_lost_quorum_is_recovered_from_the_last_member(folder: Path) -> None:
     with filled(init_cluster(folder)) as cluster:
         block_until(lambda: len({member["applied"] for member in cluster.status()["members"]}) == 1)
         for name in ("meta-1", "meta-2"):
             lose_disk(cluster, name)
         for line in commands("The quorum is lost"):
-            run(cluster, f"{line} --yes")
+            run(cluster, line)
         wait_ok(cluster)
 
 
 @pytest.mark.simulated
+@runs(FAULTS, "A disk is full")
 def test_a_full_cluster_gets_another_disk(folder: Path) -> None:
     with filled(folder) as cluster:
         for line in commands("A disk is full"):
@@ -117,7 +118,7 @@ def test_a_full_cluster_gets_another_disk(folder: Path) -> None:
 @pytest.mark.simulated
 def test_a_slow_node_is_drained_and_removed(folder: Path) -> None:
     with filled(folder, "--chunkds", "4") as cluster:
-        drain, remove = commands("A node is slow")
+        drain, _watch, remove = commands("A node is slow")
         run(cluster, drain)
         block_until(
             lambda: 0 in [node["draining"] for node in cluster.status()["chunkds"]],
@@ -130,6 +131,7 @@ def test_a_slow_node_is_drained_and_removed(folder: Path) -> None:
 
 
 @pytest.mark.simulated
+@runs(SECOND_SITE, "Switch to the second site", "Switch back to the first site")
 def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
     def call(cluster: LocalCluster, method: str, key: str, body: bytes | None = None) -> bytes:
         return Http(cluster.access())(method, f"/buckets/photos/objects/{key}", body).body
@@ -137,10 +139,10 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
     def add_target(line: str, here: LocalCluster, there: LocalCluster) -> None:
         access = there.access()
         (secret := here.folder / "secret.txt").write_text(access.secret_key)
-        line = line.replace(secret.name, str(secret))
-        run(here, re.sub(r"https://[^/]+", access.endpoint, line).replace("ACCESS_KEY", access.access_key))
+        replace = {"https://s3.first.example:9000": access.endpoint, "ACCESS_KEY": access.access_key}
+        run(here, line, replace | {secret.name: secret})
 
-    wait, target, back = commands("Switch to the second site", "protect/second-site.md")
+    wait, target, back = commands("Switch to the second site", SECOND_SITE)
     with LocalCluster(init_cluster(folder)) as first, LocalCluster(init_cluster(folder.parent / "b")) as second:
         for cluster in (first, second):
             run(cluster, "trilith bucket add photos")
@@ -161,7 +163,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
 
         first.up()
         run(second, f"trilith target set first --url s3+{first.access().endpoint}/photos")  # it has another free port
-        for line in commands("Switch back to the first site", "protect/second-site.md"):
+        for line in commands("Switch back to the first site", SECOND_SITE):
             run(second, line)
         run(first, "trilith replication verify photos --repair")  # sends the version that has lost to `during`
         run(first, wait)

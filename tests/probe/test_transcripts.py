@@ -7,28 +7,38 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from tests.clients.environments import environment
 from tests.long_timeouts import init_cluster
-from tests.probe.transcripts import Terminal, addresses_of, is_as_shown, steps
-
-IN_A_CHECKOUT = [
-    "README.md",
-    "docs/tour.md",
-    "docs/reference/rest.md",
-]
-"""These pages run beside the folder `data` of `make up`."""
+from tests.manual import runs, steps
+from tests.probe.transcripts import Terminal, addresses_of, is_as_shown
 
 
-@pytest.mark.probe
-@pytest.mark.parametrize("page", IN_A_CHECKOUT)
-def test_the_commands_print_what_the_page_shows(page: str, folder: Path) -> None:
+def follow(folder: Path, page: str, *places: str) -> None:
+    """Run a page beside the folder `data` of `make up`."""
     (folder / ".venv/bin").mkdir(parents=True)
     (folder / ".venv/bin/activate").touch()
     with (
         LocalCluster(init_cluster(folder / "data")) as cluster,
         Terminal(folder, addresses_of(cluster), programs=[environment("aws").parent]) as terminal,
     ):
-        for step in steps(page):
+        for step in steps(page, *places):
             if not step.host:
                 terminal.type(step)
+
+
+@pytest.mark.probe
+@runs("README.md", "KEY=")
+def test_the_readme(folder: Path) -> None:
+    follow(folder, "README.md", "KEY=")
+
+
+@pytest.mark.probe
+@runs("docs/tour.md")
+def test_the_tour(folder: Path) -> None:
+    follow(folder, "docs/tour.md")
+
+
+@pytest.mark.probe
+def test_the_reference_of_the_rest_api(folder: Path) -> None:
+    follow(folder, "docs/reference/rest.md")
 
 
 @pytest.mark.parametrize(

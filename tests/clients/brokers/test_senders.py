@@ -19,7 +19,10 @@ from cluster.errors import Unavailable
 from cluster.ports import free_loopback_ports
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Kafka, Nats, RabbitMq, certificate, send
-from tests.polling import TIMEOUT_S, until
+from tests.folders import short_folder
+from tests.manual import runs
+from tests.polling import TIMEOUT_S, block_until, until
+from tests.probe.transcripts import on_cluster
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
 
@@ -138,3 +141,15 @@ async def test_each_event_arrives_in_order_across_a_restart(broker):
             assert (event.bucket_name, event.record.event_name) == ("default", "ObjectCreated:Put")
             sizes[event.object_key][event.record.s3.get_object.size] = None
     assert {key: list(found) for key, found in sizes.items()} == {key: list(range(ROUNDS)) for key in KEYS}
+
+
+@runs("docs/use/events.md", "Kafka, NATS, AMQP and Redis")
+def test_the_commands_of_the_manual_add_the_broker(broker):
+    trust = f"--ca {broker.folder}/server.crt --certificate {broker.folder}/client.pem"
+    with short_folder() as folder, on_cluster(folder / "c") as terminal:
+        terminal.replace["kafkas://k1.example.com,k2.example.com/uploads"] = f"'{broker.url}' {trust}"
+        terminal.replace["--login trilith"] = f"--login {USER}"
+        terminal.prepare(f"echo '{PASSWORD}' > password.txt", "trilith bucket add photos")
+        terminal.follow("docs/use/events.md", "Kafka, NATS, AMQP and Redis")
+        terminal.prepare("date | trilith put - photos/of-the-manual")
+        block_until(lambda: any(b"of-the-manual" in body for body in broker.received()))
