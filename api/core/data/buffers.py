@@ -396,7 +396,7 @@ class BufferPool:
         return Buffer(self, kind, caller, self._reuse_memory(kind))
 
     def _reuse_memory(self, kind: _BufferKind) -> mmap.mmap | None:
-        """Return an unused mapping for a lent buffer. If there is none, make room for a new one."""
+        """Return an unused mapping for a lent buffer. If there is none, unmap others to fit a new one."""
         if kind.spare:
             return kind.pop_unused_mapping()
         self._unmap_unused_buffers(self.bytes_max - self.lent_bytes)
