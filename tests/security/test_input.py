@@ -129,6 +129,7 @@ UNPACKING_NOTHING_OF_CLIENTS = [
     "api/host/backup/destination.py",
     "metaraft/snapshot/file_order.py",  # reads its own temporary file
     "api/cli/objects/folders.py",  # reads a listing that it has packed in memory
+    "api/cli/output.py",  # reads results that it has packed in memory
     "api/core/data/frames.py",
 ]
 """Files of the product itself, two writers that only pack, a fault run that reads its own inventories, files that the

@@ -58,7 +58,7 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
         (("rm", "box/a"), answering(204), "DELETE /buckets/box/objects/a?version=00ff"),
         (("cp", "box/a", "box/b"), json_response(bucket="box", key="b"), "PUT /buckets/box/objects/b"),
     ]:
-        first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] * {"cp": 2, "rm": 1}.get(words[0], 0)
+        first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] * (words[0] in ("cp", "rm"))
         with scripted(*[step] * (1 + len(first))) as script:
             assert run_on(script, *words, "--version-id", "00ff").exit_code == 0
         assert requests(script) == [*first, expected]
