@@ -10,22 +10,21 @@ from datetime import UTC, datetime
 from functools import partial
 from hashlib import md5
 from http.client import HTTPException
-from pathlib import Path
 
 from chaos.harness.local_cluster import BACKUP_PASSWORD_ENV
 from tests.driver import IS_SEEDED, trilith, wait
 from tests.load import load_in_threads
+from tests.manual import steps, typed
 from tests.seeded import random_bytes
 
-PAGE = Path(__file__).parents[2] / "docs/protect/recovery.md"
+PAGE = "docs/protect/recovery.md"
 BUCKETS = ("plain", "coded", "secret", "locked", "kept")
 UP = "trilith up /srv/trilith --detach --disk /mnt/a --disk /mnt/b"
 
 
 def commands(title):
     """The numbers of the hosts and the commands of a section."""
-    section = PAGE.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
-    return [(int(host), line) for host, line in re.findall(r"^host(\d)\$ (.*)", section, re.MULTILINE)]
+    return [(int(step.host.removeprefix("host")), step.command) for step in steps(PAGE, title)]
 
 
 class Operator:
@@ -45,7 +44,7 @@ class Operator:
         return self._drives[host, name]
 
     def words(self, host, line):
-        line = re.sub(r"/mnt/(\w)", lambda found: str(self.drive(host, found[1])), line)
+        line = re.sub(r"/mnt/(\w)", lambda found: str(self.drive(host, found[1])), typed(line))
         line = line.replace("/srv/trilith", str(self.hosts[host].folder)).replace("/media/usb", str(self.usb))
         return shlex.split(line)[1:]
 
@@ -59,7 +58,7 @@ class Operator:
     def inviting(self, host, line):
         """Yields a function that runs a `join` line with the token."""
         with self.hosts[host].invitation(*self.words(host, line)) as token:
-            yield lambda other, join, *codes: self.type(other, join.replace("TOKEN", token), *codes)
+            yield lambda other, join, *codes: self.type(other, typed(join, {"TOKEN": token}), *codes)
 
     def create(self, hosts, up=UP):
         """Start a cluster, and store objects in a bucket of each kind."""

@@ -7,7 +7,6 @@ import shutil
 from base64 import b64encode
 from hashlib import md5
 from http.client import HTTPException
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -17,11 +16,12 @@ from cluster.config import FILE_NAME, load
 from cluster.local.hosts import ADDRESS_FILE
 from tests.driver import NEEDED, join, trilith, wait
 from tests.load import load_in_threads
+from tests.manual import runs, steps, typed
 from tests.replicas import replicas_below
 
 pytestmark = pytest.mark.probe
 
-MANUAL = Path(__file__).parents[2] / "docs/run/hosts.md"
+IN_THE_MANUAL = "docs/run/hosts.md", "Change IP addresses"
 BUCKETS = ("coded", "encrypted", "locked", "snapshotted")
 
 
@@ -102,6 +102,7 @@ def follow(server, command):
 
 @NEEDED
 @pytest.mark.long
+@runs(*IN_THE_MANUAL)
 def test_one_printed_command_moves_a_host_and_the_manual_moves_all(site):
     def replicas():
         return {replica for server in servers for replica in replicas_below(server.folder)}
@@ -128,8 +129,8 @@ def test_one_printed_command_moves_a_host_and_the_manual_moves_all(site):
         two.lose()  # the others keep running
         for number, server in enumerate(servers, 1):
             server.readdress(f"10.1.0.{number}")
-        for number, line in re.findall(r"host(\d)\$ (.*--peer.*)", MANUAL.read_text()):
-            follow(server := servers[int(number) - 1], line.replace("/srv/trilith", str(server.folder)))
+        for server, step in zip(servers, steps(*IN_THE_MANUAL), strict=True):
+            follow(server, typed(step.command, {"/srv/trilith": server.folder}))
         assert_known_everywhere(servers)
         client.wait_writes()
     client.assert_nothing_lost()

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import folders
+from tests.manual import runs, words
 from tests.procfs import open_files
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
@@ -36,7 +37,7 @@ def temporary():
 def make_chaos(temporary, **variables):
     """Start `make chaos` for one kill of each kind, in this Python environment and in its own process group."""
     line = ["env", "--default-signal"]  # tests in the background or under nohup ignore some signals
-    line += ["make", "--no-print-directory", "chaos", "INSTALLED=", f"BIN={Path(sys.executable).parent}"]
+    line += [*words("make chaos"), "--no-print-directory", "INSTALLED=", f"BIN={Path(sys.executable).parent}"]
     with subprocess.Popen(
         [*line, "ARGS=--minutes 0 --seed 1"],
         cwd=ROOT,
@@ -65,6 +66,7 @@ def figure(output, label):
     return int(re.search(rf"^{label} +([\d,]+)", output, re.MULTILINE)[1].replace(",", ""))
 
 
+@runs("README.md", only="make chaos")
 def test_each_kind_of_node_is_killed_and_each_write_is_read_back(temporary):
     with make_chaos(temporary, TRILITH_APPLY="/the/file/of/another/cluster") as process:
         output = process.communicate()[0]

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.manual import runs, words
 from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
@@ -66,6 +67,7 @@ def downloads_of_uv(folder, *, exist):
         pytest.param("micromamba", marks=pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")),
     ],
 )
+@runs("README.md", only="make up")
 def test_make_up_installs_a_python_and_the_cluster_returns_a_file(tmp_path, installer):
     checkout, environment = tmp_path / "checkout", old_machine(tmp_path, installer)
     for name in subprocess.check_output(["git", "ls-files", ":!tests", ":!docs"], cwd=ROOT, text=True).splitlines():
@@ -81,7 +83,7 @@ def test_make_up_installs_a_python_and_the_cluster_returns_a_file(tmp_path, inst
     run("git", "add", ".")
     data = random_bytes(300_000)
     try:
-        started = run("make", "up", "ARGS=--detach --port 0 --admin-port 0")
+        started = run(*words("make up"), "ARGS=--detach --port 0 --admin-port 0")
         run(".venv/bin/trilith", "put", "-", "default/file", given=data)
         assert run(".venv/bin/trilith", "get", "default/file", "-").stdout == data
     finally:

@@ -7,7 +7,8 @@ import re
 import pytest
 
 from tests.driver import NEEDED, trilith, wait
-from tests.probe.disaster import Operator, commands
+from tests.manual import runs
+from tests.probe.disaster import PAGE, Operator, commands
 
 pytestmark = pytest.mark.probe
 
@@ -63,6 +64,7 @@ def test_members_on_the_system_drive_lose_no_write_and_no_key_with_it(operator):
 
 
 @pytest.mark.simulated
+@runs(PAGE, "One machine", "The system drive is lost")
 def test_the_loss_of_the_system_drive_loses_no_write(operator):
     operator.create(1, PLAIN_UP)
     with operator.writing():
@@ -75,6 +77,7 @@ def test_the_loss_of_the_system_drive_loses_no_write(operator):
 
 
 @pytest.mark.simulated
+@runs(PAGE, "Two of three hosts are lost")
 def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(operator):
     operator.create(3)
     with operator.writing():
@@ -123,6 +126,7 @@ def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(opera
 
 
 @pytest.mark.simulated
+@runs(PAGE, "All system drives are lost")
 def test_three_hosts_come_back_without_their_system_drives(operator):
     operator.create(3)
     with operator.writing():
@@ -155,6 +159,7 @@ def test_one_host_of_three_returns_with_its_disks_and_needs_no_recovery(operator
 
 
 @pytest.mark.simulated
+@runs(PAGE, "Two hosts")
 def test_the_second_of_two_hosts_goes_on_alone(operator):
     operator.create(2)
     operator.hosts[1].run("check", "--repair")
@@ -169,6 +174,7 @@ def test_the_second_of_two_hosts_goes_on_alone(operator):
 
 
 @pytest.mark.simulated
+@runs(PAGE, "The site is lost")
 def test_a_lost_site_comes_back_from_its_backup(operator):
     operator.create(1, PLAIN_UP)
     backup, restore = commands("The site is lost")
