@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.clients import slapd
-from tests.clients.test_vault import Vault
+from tests.clients.vault import Vault
 from tests.driver import NEEDED
 from tests.manual import ROOT, runs, steps
 from tests.polling import block_until
