@@ -65,6 +65,7 @@ class AuditFiles:
         self.has_copies = is_work_folder(base) and is_inside_cluster_folder(directory)
         self._file, self._base, self._directory = file, base, directory
         self._threads: dict[Path, threading.Thread] = {}
+        self._starting = threading.Lock()
         self._current: set[Path] = set()  # the copies of the log that had all lines after the last call of `append`
         self._retry_at = 0.0
 
@@ -149,14 +150,16 @@ class AuditFiles:
             except OSError as error:
                 errors.append(error)
 
-        free = [file for file in files if file not in self._threads or not self._threads[file].is_alive()]
-        self._threads |= {file: threading.Thread(target=run, args=(file,), daemon=True) for file in free}
-        for file in free:
-            self._threads[file].start()
+        with self._starting:  # a cancelled call may still be running in another thread
+            free = [file for file in files if file not in self._threads or not self._threads[file].is_alive()]
+            started = {file: threading.Thread(target=run, args=(file,), daemon=True) for file in free}
+            for thread in started.values():
+                thread.start()
+            self._threads |= started
         while True:
             deadline = time.monotonic() + WAIT_S
-            for file in free:
-                self._threads[file].join(max(0.0, deadline - time.monotonic()))
+            for thread in started.values():
+                thread.join(max(0.0, deadline - time.monotonic()))
             if results:
                 return results.copy()
             if not waits_for_first or len(errors) == len(free):

@@ -2,6 +2,8 @@
 
 import shutil
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import msgspec
 import pytest
@@ -92,3 +94,15 @@ def test_a_drive_that_hangs_holds_up_no_other_and_catches_up(server, monkeypatch
         thread.join()
     server.write()
     assert {*map(server.read, server.folders)} == {b"".join(server.lines)}
+
+
+def test_a_call_may_overlap_with_a_cancelled_one(tmp_path):
+    files = Server(tmp_path).files
+
+    def mark(_):
+        with suppress(OSError):  # the other call is using all drives
+            files.change_marks(["running"], [])
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(mark, range(200)))
+    assert files.change_marks([], ["running"]) == {"running"}
