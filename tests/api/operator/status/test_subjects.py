@@ -622,7 +622,7 @@ async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dat
         assert any(text in line for line in facts["notes" if severity == "advice" else "reasons"])
 
         code, output = await w.status("--strict")
-        assert (code, output.splitlines()[1]) == ((0, "advice:") if severity == "advice" else (8, "problems:"))
+        assert (code, output.splitlines()[1]) == ((0, "advice:") if severity == "advice" else (8, "problems:")), output
         assert text in output
         assert command is None or f"    run    {finding['command']}\n" in output
 
