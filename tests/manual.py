@@ -48,7 +48,7 @@ class Step(NamedTuple):
 
 
 def steps(page: str, *places: str) -> list[Step]:
-    """The commands of a page, such as `docs/tour.md`, or those of some places on it.
+    """Return the commands of a page, such as `docs/tour.md`. With `places`, return only the commands there.
 
     A place is a heading, for the blocks directly below it, or the beginning of a block's first command.
     """
@@ -61,7 +61,7 @@ def steps(page: str, *places: str) -> list[Step]:
 
 
 def runs(page: str, *places: str, only: str = ""):
-    """Decorate a test that runs the commands of `steps(page, *places)`, or those of them that begin with `only`."""
+    """Decorate a test that runs the commands of `steps(page, *places)`, or only the commands that begin with `only`."""
     wanted = [step for step in steps(page, *places) if step.command.startswith(only) and not is_exempt(step)]
     named.update(wanted)
 

@@ -104,7 +104,7 @@ STALLED_LEADER_S = 0.3
 """How long a sync of a leader on this host must last before its waiting reads move to a follower on this host."""
 
 KNOWN_VALUES_MAX = 256
-"""How many rows are remembered between two commits. Each query needs those of the cluster's state and of its bucket."""
+"""How many rows are cached between two commits. Each query reads the cluster's state and its bucket's row again."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 

@@ -24,7 +24,7 @@ def commands(title: str, page: str = FAULTS) -> list[str]:
 
 
 def run(cluster: LocalCluster, line: str, replace: dict[str, object] | None = None) -> None:
-    """Run a command of the page, and answer its question with yes. Its folders are those of the test."""
+    """Run a command of the page on the test's folders, and answer its question with yes."""
     program, *arguments = words(line, {"$TRILITH_DIR": cluster.folder, **(replace or {})})
     assert program == "trilith"
     trilith(*arguments, input="y\n", env={"TRILITH_DIR": str(cluster.folder)})

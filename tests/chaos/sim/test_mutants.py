@@ -1,4 +1,4 @@
-"""The simulator finds faults planted in the product's code, and those of the unguarded library.
+"""The simulator finds faults planted in the product's code, and the faults of the unguarded library.
 
 A change of the code can change what a seed does. If the recorded seed no longer finds its mutant, the test tries the
 other seeds, and passes with a warning that has the new line to record.

@@ -74,7 +74,8 @@ class StripeLayout:
         return self.entries_of_full_blocks(hashes, index, HASH_BYTES)
 
     def entries_of_full_blocks(self, entries: bytes, index: int, entry_bytes: int) -> bytes:
-        """Given an entry for each block of the chunk, return those of a fragment's full blocks. Parity has none."""
+        """Return the entries for a fragment's full blocks, from an entry for each block of the chunk. The result is
+        empty for a parity fragment."""
         first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
         return entries[first * entry_bytes :][: count * entry_bytes]
 
