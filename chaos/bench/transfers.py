@@ -8,7 +8,6 @@ import hashlib
 import os
 import random
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -23,7 +22,7 @@ import trio
 
 from api.cli.objects.equal_files import UNCHANGED_S_MIN
 from chaos.bench.command_line import temporary_folder
-from chaos.bench.minio.stores import Store, running_trilith_server
+from chaos.bench.minio.stores import TRILITH, Store, running_trilith_server
 from cluster.errors import Unavailable
 from cluster.limits import GIB, KIB, MIB
 from trilith._client import listings
@@ -35,7 +34,7 @@ from trilith._client.settings import ConnectionSettings
 STEPS = ("up", "unchanged", "down", "between buckets")
 
 PROGRAMS = {
-    "trilith": ((sys.executable, "-P", "-m", "trilith", "sync", "--quiet"), "s3://"),
+    "trilith": ((*TRILITH, "sync", "--quiet"), "s3://"),
     "mc": (("mc", "mirror", "--quiet"), "store/"),
     # Without these options, rclone transfers four files at once, and sends a request for the date of each object.
     "rclone": (("rclone", "sync", "--transfers=16", "--checkers=16", "--checksum", "--fast-list"), "store:"),
