@@ -581,6 +581,7 @@ async def a_restored_cluster_has_undelivered_events(patch):
     async with dead_webhook(restored=True) as w:
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
         await until(w.facts, lambda facts: any(one["state"] == "paused" for one in facts["workers"]))
+        await until(w.facts, lambda facts: any(one["slices"] for one in facts["services"]))  # it holds the lease
         patch.setattr(report, "STALLED_S", 0.0)
         patch.setattr("api.operator.status.notifications.LATE_S", 0)
         yield w
