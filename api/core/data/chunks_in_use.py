@@ -84,7 +84,8 @@ async def report_chunks_in_use(nodes: Nodes, *transfers: Iterable[Transfer]) -> 
 async def find_chunks_in_use(nodes: Nodes) -> list[bytes]:
     """Return the prefixes of the ids of the chunks that transfers are using, the most urgent first.
 
-    Takes a few seconds. Raises Unavailable if the relay does not respond.
+    Waits `TICK_S + POLL_S`, or up to `RELAY_KEPT_S` for a process that is known to have transfers. Raises Unavailable
+    if the relay does not respond.
     """
     inquiry, until = os.urandom(8), trio.current_time() + RELAY_KEPT_S
     request = RelayRequest(_INQUIRIES, inquiry, _REPORTS)
