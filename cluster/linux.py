@@ -6,6 +6,7 @@ The command imports most Trilith modules, if only for a help text. Those modules
 
 import ctypes
 import errno
+import mmap
 import os
 import struct
 import sys
@@ -13,13 +14,14 @@ import sys
 from cluster.errors import Refused
 
 if sys.platform == "win32":
-    fcntl = libc = pwd = resource = None
+    fcntl = libc = pwd = resource = _libc_with_gil = None
 else:
     import fcntl as fcntl  # noqa: PLC0414 - re-exported
     import pwd as pwd  # noqa: PLC0414
     import resource as resource  # noqa: PLC0414
 
     libc = ctypes.CDLL(None, use_errno=True)
+    _libc_with_gil = ctypes.PyDLL(None)
 
 IS_LINUX = sys.platform == "linux"
 
@@ -42,6 +44,17 @@ def require_linux() -> None:
             "this command needs Linux: run it on a host of the cluster, or in the container image `trilith` (docker "
             "run -p 9000:9000 -v store:/data trilith)",
         )
+
+
+def is_in_page_cache(address: int, size: int) -> bool:
+    """Return whether this part of a mapped file can be read without waiting for a drive. Keeps the GIL.
+
+    The answer is False if a sandbox refuses mincore(2), and True if the process neither owns the file nor may write it.
+    """
+    size += (skipped := address % mmap.PAGESIZE)
+    pages = (ctypes.c_char * -(-size // mmap.PAGESIZE))()
+    _libc_with_gil.mincore(ctypes.c_void_p(address - skipped), ctypes.c_size_t(size), pages)
+    return 0 not in pages.raw
 
 
 def report_blocked_syscalls_as_enosys() -> None:

@@ -63,7 +63,8 @@ RestrictRealtime=yes
 # RestrictSUIDSGID=yes would refuse the call openat2, without which reads of cached files are slower.
 SystemCallArchitectures=native
 # adjtimex and clock_adjtime report whether the clock is synchronized. Without CAP_SYS_TIME they cannot set it.
-SystemCallFilter=@system-service adjtimex clock_adjtime
+# mincore tells which reads of the metadata need no thread.
+SystemCallFilter=@system-service adjtimex clock_adjtime mincore
 SystemCallErrorNumber=EPERM
 
 [Install]

@@ -1,8 +1,8 @@
 """Keeps the event loop from blocking on **cold** database pages, which are pages that are not in the page cache.
 
-LMDB reads through a memory map, so a thread can only detect a cold page by waiting for it. A database therefore counts
-as cold while it is large, and for some time after any slow page fault. It is then read in threads: py-lmdb releases the
-GIL for each lookup. A read on the event loop is aborted after its first slow fault, and is repeated in a thread.
+A database counts as cold while it is large, and for some time after any slow page fault. Its commands then run in a
+thread. Its queries ask the kernel about each page before they touch it, which costs far less than a thread. At the
+first cold page, or after the first slow fault, a query is aborted and repeated in a thread.
 
 A single fault can take half a minute if the drive has spun down or is stalled. So queries always run in threads there.
 """
@@ -19,7 +19,7 @@ import trio
 from outcome import Outcome
 
 from cluster.limits import DRIVE_WAIT_S
-from cluster.linux import resource
+from cluster.linux import is_in_page_cache, resource
 from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.verified_pages import VerifiedTree
 from metaraft.rows.verified_rows import VerifyingReader
@@ -33,7 +33,7 @@ COLD_S = 10.0
 the upper limit of that period."""
 
 COLD_FACTOR = 20
-"""After a slow read, a small database is read in threads for this multiple of the read's duration. The period is short
+"""After a slow read, a small database counts as cold for this multiple of the read's duration. The period is short
 because any page cache evicts single pages now and then, and threads double the cost of a command."""
 
 THREADS_MAX = 64
@@ -141,20 +141,29 @@ class ReadTransactionRunner:
     def read_nowait[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction on the event loop.
 
-        Raises MayBlock if the database is not in the page cache, so that the read must run in a thread.
+        Raises MayBlock if it needs a page that is not in the page cache, so that the read must run in a thread.
         """
         pages, now = self.pages, time.monotonic()
-        if pages.is_large or now < pages.faults_until or pages.may_stall:  # `is_cold` is inlined for speed
+        if pages.may_stall:
             raise MayBlock
         pages.read_began = now
         txn, verified = self.tree.begin()
-        with txn:
-            rows = VerifyingReader(txn, verified, now + SLOW_READ_S, pages.check_event_loop_faults)
-            result = read(rows, *arguments)
+        if pages.is_large or now < pages.faults_until:  # `is_cold` is inlined for speed
+            verified.before_reading = self._require_cached_page
+        try:
+            with txn:
+                rows = VerifyingReader(txn, verified, now + SLOW_READ_S, pages.check_event_loop_faults)
+                result = read(rows, *arguments)
+        finally:
+            verified.before_reading = None
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
                 pages.check_event_loop_faults()
         return result
+
+    def _require_cached_page(self, number: int, _last_page: int) -> None:
+        if not is_in_page_cache(self.tree.address + number * self.tree.page_bytes, self.tree.page_bytes):
+            raise MayBlock
 
     async def read_in_thread[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction in a thread. If the caller is cancelled, the thread still finishes the

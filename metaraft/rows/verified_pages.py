@@ -9,6 +9,7 @@
 
 import time
 from bisect import bisect_right
+from collections.abc import Callable
 from typing import NamedTuple
 
 import lmdb
@@ -104,7 +105,8 @@ class VerifiedPages:
     def __init__(self, tree: VerifiedTree, commit: Commit, may_be_cold: bool) -> None:
         self.tree = tree
         self.commit = commit
-        self._may_be_cold = may_be_cold
+        self.before_reading: Callable[[int, int], None] | None = tree.preload_page if may_be_cold else None
+        """Is called before a page of the file is touched, with its number and that of the commit's last page."""
         self.known_values: dict[bytes, bytes | None] = {}
         """Verified values of this commit, by key. None stands for an absent row."""
 
@@ -130,8 +132,8 @@ class VerifiedPages:
         """Return a verified copy of a branch page, which is parsed again only if the page has changed."""
         tree, commit = self.tree, self.commit
         if (branch := tree.verified_branches.get(number)) is not None and number <= commit.root[2]:
-            if self._may_be_cold:
-                tree.preload_page(number, commit.root[2])
+            if self.before_reading is not None:
+                self.before_reading(number, commit.root[2])
             # Two versions of a page may have the same checksum.
             if branch.checksum == commit.checksums[number] and branch.page.startswith(branch.place):
                 branch.commit = commit
@@ -147,8 +149,8 @@ class VerifiedPages:
         tree, (_, root, checksums) = self.tree, self.commit
         if number > root[2]:
             raise damaged_page_error(number, "lies beyond the end of the file")
-        if self._may_be_cold:
-            tree.preload_page(number, root[2])
+        if self.before_reading is not None:
+            self.before_reading(number, root[2])
         # `Tree.read_page` and `page_checksum` are inlined for speed.
         page = tree.map[(at := number * tree.page_bytes) : at + tree.page_bytes].tobytes()
         if crc64nvme(page) & CHECKSUM_MASK != checksums[number]:

@@ -130,7 +130,7 @@ def _replace_system_calls() -> None:
     replace_in_all_modules(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
     replace_attributes(mount_records, own_record_folders=lambda: [Path.cwd() / WORLD.process.host.name / "mounts"])
     replace_attributes(volumes, volume_of_mount=lambda line, *_: volumes.Volume(*[line.split(" ")[2]] * 2))
-    replace_attributes(cold_pages, count_major_faults=lambda: 0)
+    replace_attributes(cold_pages, count_major_faults=lambda: 0, is_in_page_cache=lambda *_: False)
     replace_attributes(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 
 

@@ -1,12 +1,15 @@
 """When reads leave the event loop, and what they return in threads."""
 
+import ctypes
 import itertools
+import mmap
 import threading
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from cluster.linux import is_in_page_cache
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.queries.objects import ListObjects
 from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
@@ -45,6 +48,33 @@ async def test_a_drive_that_may_stall_is_read_in_threads_which_report_their_wait
     with pytest.raises(MayBlock):
         readers.read_nowait(listing)
     assert (await readers.read_in_thread(wait), readers.stalled_s) == (20, 0)
+
+
+def test_the_kernel_tells_which_pages_are_cached():
+    with mmap.mmap(-1, 3 * mmap.PAGESIZE) as pages:
+        pages.madvise(mmap.MADV_RANDOM)
+        pages[mmap.PAGESIZE] = 1
+        middle = ctypes.addressof(ctypes.c_char.from_buffer(pages)) + mmap.PAGESIZE
+        assert is_in_page_cache(middle, mmap.PAGESIZE)
+        assert is_in_page_cache(middle + 512, 512)
+        assert not is_in_page_cache(middle - 1, 2)
+        assert not is_in_page_cache(middle + 1, mmap.PAGESIZE)
+    assert not is_in_page_cache(0, 1), "the call fails"
+
+
+def test_a_large_database_is_read_on_the_event_loop_until_any_page_is_missing(readers, monkeypatch):
+    page, asked = readers.read_nowait(listing), set()
+    monkeypatch.setattr(cold_pages, "count_major_faults", lambda: 0)
+    monkeypatch.setattr(cold_pages, "is_in_page_cache", lambda address, _: asked.add(address) is None)
+    readers.pages.is_large = True
+    assert readers.read_nowait(listing) == page
+    assert len(asked) > len(page.objects), "each long value has its own page"
+    for missing in asked:
+        monkeypatch.setattr(cold_pages, "is_in_page_cache", lambda address, _, missing=missing: address != missing)
+        with pytest.raises(MayBlock):
+            readers.read_nowait(listing)
+    readers.pages.is_large = False
+    assert readers.read_nowait(listing) == page
 
 
 async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, monkeypatch):
