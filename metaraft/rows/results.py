@@ -12,8 +12,8 @@ I/O.
   state.
 """
 
-import math
 import struct
+from heapq import heappop, heappush
 
 import msgspec
 
@@ -50,8 +50,9 @@ class CommandResultStore:
         self._row_keys: dict[bytes, bytes] = {}  # maps an idempotency key to the key of the row with its result
         self._last_read: tuple[bytes, dict[bytes, bytes]] = b"", {}
         self._begin_results_row(b"", -1)
-        self._first_expiry_ms = self._find_first_expiry_ms()
+        self._expiries: list[tuple[int, bytes]] = []  # a heap with the expiry and the key of each row
         for row_key, row in rows.scan(_START, _STOP):
+            heappush(self._expiries, (_expiry_ms(row_key), row_key))
             results = dict(_decode(row))
             self._row_keys.update(dict.fromkeys(results, row_key))
             minute, number = _unpack_key(row_key)
@@ -88,25 +89,22 @@ class CommandResultStore:
             self.flush()
             state.turn += 1
             self._begin_results_row(command_results_key(minute, state.turn), minute)
-            self._first_expiry_ms = min(self._first_expiry_ms, minute * _MINUTE_MS)
+            heappush(self._expiries, (minute * _MINUTE_MS, self._newest_key))
         self._add_to_newest_row(results)
         self._is_written = False
 
     def delete_expired_results(self, state: State) -> None:
         """Delete up to `EXPIRED_ROWS_PER_ENTRY` rows of expired results."""
         swept = 0
-        while self._first_expiry_ms <= state.results_ms and swept < EXPIRED_ROWS_PER_ENTRY:
+        while self._expiries and self._expiries[0][0] <= state.results_ms and swept < EXPIRED_ROWS_PER_ENTRY:
             self.flush()
-            oldest = self._rows.first(_START, _STOP)
-            assert oldest is not None, "a row expires"
-            row_key, row = oldest
-            for key, _ in _decode(row):
+            _, row_key = heappop(self._expiries)
+            for key, _ in self._read_results_row(row_key):
                 # Skips an idempotency key that was reused after its result had expired, because its new result is in a
                 # newer row.
                 if self._row_keys.get(key) == row_key:
                     del self._row_keys[key]
             self._rows.delete(row_key)
-            self._first_expiry_ms = self._find_first_expiry_ms()
             swept += 1
 
     def flush(self) -> None:
@@ -128,10 +126,6 @@ class CommandResultStore:
         row = self._rows.get(row_key)
         assert row is not None, "the index of results matches the rows"
         return _decode(row)
-
-    def _find_first_expiry_ms(self) -> float:
-        oldest = self._rows.first(_START, _STOP)
-        return math.inf if oldest is None else _expiry_ms(oldest[0])
 
 
 def _expiry_ms(row_key: bytes) -> int:
