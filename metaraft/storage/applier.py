@@ -39,6 +39,7 @@ from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import DeleteObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import DecodedBatch
@@ -118,7 +119,20 @@ _LONG_OPEN_FACTOR = 4
 """How many times longer a transaction stays open after a large one, or on a cluster's only voter. The commands of a
 large transaction share many pages, and each commit of an only voter also costs thread switches."""
 
-_OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders, SetTags, SetAcl, CreateUpload, AbortUpload})
+_OBJECT_WRITES = frozenset(
+    {
+        PutObject,
+        PutPart,
+        DeleteObject,
+        AddHolders,
+        SetTags,
+        SetAcl,
+        SetRetention,
+        SetLegalHold,
+        CreateUpload,
+        AbortUpload,
+    }
+)
 
 _COMPLETED_PART_BYTES = 256
 """What each part of an upload adds to the size of the command that completes it, which reads all parts. The command
