@@ -1,8 +1,8 @@
 """The HTTP proxy for services outside the cluster.
 
-The `[outbound]` section specifies one proxy for all of them. Only the audit webhook, tracing and the import fall back
-to the variables https_proxy, http_proxy, all_proxy and no_proxy, because a variable that was set for other programs
-must not cut a cluster off from its Vault.
+The `[outbound]` section specifies one proxy for all of them. Only the audit and alert webhooks, tracing and the
+import fall back to the variables https_proxy, http_proxy, all_proxy and no_proxy, because a variable that was set for
+other programs must not cut a cluster off from its Vault.
 """
 
 import contextlib
