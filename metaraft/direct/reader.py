@@ -387,7 +387,10 @@ class DirectReader:
                     held.callback(os.close, checksums := await stream.receive_file())
                     opened = await trio.to_thread.run_sync(_open_member_database, offer, table, checksums)
                     member = LocalMember(
-                        channel, notice, ReadTransactionRunner(opened, PageFaultTracker()), trio.CancelScope()
+                        channel,
+                        notice,
+                        ReadTransactionRunner(opened, PageFaultTracker(), asks_kernel=True),
+                        trio.CancelScope(),
                     )
                     held.push_async_callback(member.readers.aclose)
                     self._connections.register(connection := stream.fileno(), select.POLLIN)

@@ -29,7 +29,7 @@ _SCANS_WITHOUT_THREAD = 16
 def fill_listing_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
     """Call `scan` repeatedly and merge the results, until the page is full or the time is up. Raises MayBlock if called
     on a member's event loop."""
-    if type(rows) is VerifyingReader:
+    if isinstance(rows, VerifyingReader) and not isinstance(rows, ThreadReader):
         raise MayBlock
     until = time.monotonic() + min(query.patience_ms / 1000, FILL_PAGE_S_MAX)
     listing, left, size = query.listing, min(query.listing.limit, LIST_LIMIT_MAX), 0

@@ -1,8 +1,9 @@
 """Keeps the event loop from blocking on **cold** database pages, which are pages that are not in the page cache.
 
-A database counts as cold while it is large, and for some time after any slow page fault. Its commands then run in a
-thread. Its queries ask the kernel about each page before they touch it, which costs far less than a thread. At the
-first cold page, or after the first slow fault, a query is aborted and repeated in a thread.
+A database counts as cold while it is large, and for some time after any slow page fault. A member then uses it only in
+threads, because a query that is aborted late would delay Raft. An API process instead asks the kernel about each page
+before it touches it, which costs far less than a thread. A read on the event loop is aborted at the first page that is
+missing, or after its first slow fault, and is repeated in a thread.
 
 A single fault can take half a minute if the drive has spun down or is stalled. So queries always run in threads there.
 """
@@ -117,10 +118,12 @@ class PageFaultTracker:
 class ReadTransactionRunner:
     """Runs functions in LMDB read transactions, either on the event loop or in a thread.
 
-    Both ways raise Corrupt for a damaged database, lmdb.Error for other LMDB failures, and any error of the function.
+    With `asks_kernel`, the cached pages of a cold database are read on the event loop too. Both ways raise Corrupt for
+    a damaged database, lmdb.Error for other LMDB failures, and any error of the function.
     """
 
-    def __init__(self, tree: VerifiedTree, pages: PageFaultTracker) -> None:
+    def __init__(self, tree: VerifiedTree, pages: PageFaultTracker, *, asks_kernel: bool = False) -> None:
+        self._asks_kernel = asks_kernel
         self.tree = tree
         self.pages = pages
         self._free = trio.Semaphore(THREADS_MAX)
@@ -141,14 +144,15 @@ class ReadTransactionRunner:
     def read_nowait[*A, T](self, read: Callable[[VerifyingReader, *A], T], *arguments: *A) -> T:
         """Run `read` in a read transaction on the event loop.
 
-        Raises MayBlock if it needs a page that is not in the page cache, so that the read must run in a thread.
+        Raises MayBlock if a page may not be in the page cache, so that the read must run in a thread.
         """
         pages, now = self.pages, time.monotonic()
-        if pages.may_stall:
+        is_cold = pages.is_large or now < pages.faults_until  # `is_cold` is inlined for speed
+        if pages.may_stall or (is_cold and not self._asks_kernel):
             raise MayBlock
         pages.read_began = now
         txn, verified = self.tree.begin()
-        if pages.is_large or now < pages.faults_until:  # `is_cold` is inlined for speed
+        if is_cold:
             verified.before_reading = self._require_cached_page
         try:
             with txn:

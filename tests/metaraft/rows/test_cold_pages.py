@@ -13,8 +13,10 @@ from cluster.linux import is_in_page_cache
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.queries.objects import ListObjects
 from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
+from metaraft.query.full_pages import fill_listing_page
 from metaraft.rows import cold_pages, thread_reader
 from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
+from metaraft.rows.uncommitted import UncommittedRows
 from tests.metaraft.metadata import put, with_bucket
 from tests.metaraft.tracked_rows import Tracked, create
 
@@ -62,7 +64,22 @@ def test_the_kernel_tells_which_pages_are_cached():
     assert not is_in_page_cache(0, 1), "the call fails"
 
 
+def test_a_member_reads_no_large_database_on_its_event_loop(readers):
+    readers.pages.is_large = True
+    with pytest.raises(MayBlock):
+        readers.read_nowait(listing)
+
+
+def test_a_page_is_not_filled_on_the_event_loop_with_uncommitted_rows(readers):
+    def fill(rows):
+        return fill_listing_page(UncommittedRows(1, {}, ()).on_top_of(rows), None, None)
+
+    with pytest.raises(MayBlock):
+        readers.read_nowait(fill)
+
+
 def test_a_large_database_is_read_on_the_event_loop_until_any_page_is_missing(readers, monkeypatch):
+    readers = ReadTransactionRunner(readers.tree, readers.pages, asks_kernel=True)
     page, asked = readers.read_nowait(listing), set()
     monkeypatch.setattr(cold_pages, "count_major_faults", lambda: 0)
     monkeypatch.setattr(cold_pages, "is_in_page_cache", lambda address, _: asked.add(address) is None)

@@ -109,7 +109,7 @@ async def test_a_query_that_a_checkpoint_overtakes_sees_the_newer_rows(tmp_path,
                 return await read_in_thread(*arguments)
 
         await twins.write(put("a"))
-        twins.store.pages.may_stall = True
+        twins.store.pages.is_large = True
         monkeypatch.setattr(twins.store.readers, "read_in_thread", read_late)
         await twins.assert_equal_rows()
 
