@@ -139,7 +139,7 @@ def test_the_chart_uses_the_image_of_the_release(release):
 def test_each_file_has_its_checksum(release):
     checked = call("env", f"--chdir={release}", "LC_ALL=C", "sha256sum", "--check", "SHA256SUMS").splitlines()
     assert set(checked) == {f"{file.name}: OK" for file in release.iterdir() if file.name != "SHA256SUMS"}
-    assert "/cli/sync/index.html" in call("tar", "-tf", only(release, "*-site.tar.gz"))
+    assert "/reference/commands/index.html" in call("tar", "-tf", only(release, "*-site.tar.gz"))
 
 
 def test_the_workflow_publishes_the_files_of_both_architectures(release, folder):
