@@ -65,11 +65,11 @@ def end(servers, prefix, number):
 def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
     start_put = ChunkUpload._start_put
 
-    def hold_third(self, node, put):
+    def hold_third(self, node, put, began):
         if len(self._running) == 2:
             self._running[put] = None
         else:
-            start_put(self, node, put)
+            start_put(self, node, put, began)
 
     def replicas():
         return sum(len(replicas_below(drive.folder)) for server in site.servers for drive in server.drives)
