@@ -46,6 +46,7 @@ from api.migration.minio.server.folders import (
     expand_folder_arguments,
     find_metadata_folder,
     find_subfolders_not_made_by_cluster,
+    is_new_server,
     needs_minio_takeover,
     switch_to_folder_owner,
 )
@@ -142,7 +143,7 @@ def run_server(arguments: ServerArguments) -> LayoutPreview | None:
     switch_to_folder_owner(paths)
     if arguments.plan:
         return _preview_layout(given, paths, choices, for_takeover)
-    create, is_new = partial(_create_cluster, spec, key, choices), not any(map(has_cluster, paths))
+    create, is_new = partial(_create_cluster, spec, key, choices), is_new_server(paths)
     if for_takeover is not None and arguments.standby and not any(map(os.path.exists, paths)):
         raise Refused("FolderNotEmpty", "the folders contain MinIO's data; give a standby empty folders")
     if for_takeover is not None and not arguments.standby:

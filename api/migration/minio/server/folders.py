@@ -81,6 +81,11 @@ def any_folder_has_cluster(arguments: Iterable[str]) -> bool:
     return False
 
 
+def is_new_server(folders: Sequence[Path]) -> bool:
+    """Return whether none of these cluster folders has a cluster yet. A drive that hangs is left out."""
+    return not any(_inspect_folders_concurrently(folders, has_cluster).values())
+
+
 def cluster_folders(given: Sequence[Path]) -> list[Path]:
     """Return the cluster folder for each given folder. It is the subfolder `.trilith` on a MinIO drive, and also on an
     empty drive that is given together with MinIO drives."""
