@@ -65,6 +65,7 @@ def test_nine_commands_and_no_lost_write(site):
         removed = three.run("host", "remove", two.address, "--yes")
         assert removed.stdout == f"{two.address} is removed and locked out\n"
         assert "trilith key rotate-root" in removed.stderr
+        assert "remove each edge and standby" in removed.stderr  # the old host can derive the keys of their links
         assert "trilith cluster-key remove --end-sessions" in removed.stderr
         serving.remove(two)
         assert_safe(four, three, four, five)

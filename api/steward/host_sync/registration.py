@@ -145,7 +145,9 @@ def rotation_advice() -> str:
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
         "  the certificate:  trilith certificate renew --new-ca, or trilith certificate set for your own\n"
-        "If you create a new CA, each client must fetch its certificate, and each edge needs a new token.\n"
+        "  the tokens:       remove each edge and standby, and add it again\n"
+        "If you create a new CA, each client must fetch its certificate.\n"
+        "Also replace the metrics token, and the passwords of targets and webhooks.\n"
         "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )
 
