@@ -2,6 +2,7 @@
 because a notice is old."""
 
 import itertools
+import math
 import os
 import signal
 import sys
@@ -266,6 +267,16 @@ async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(VerifyingReader, "first", lambda *_: (b"key", b"\xc1"))
         assert not await world.is_direct()
         assert await world.read() == b"first"
+
+
+async def test_the_cached_pages_of_a_cold_database_are_read_without_a_thread(monkeypatch):
+    async with running() as world:
+        await world.wait_direct()
+        for member in world.reader._members:
+            member.readers.pages.faults_until = math.inf
+            monkeypatch.setattr(member.readers, "read_in_thread", None)
+        monkeypatch.setattr("metaraft.rows.cold_pages.is_in_page_cache", lambda *_: True)
+        assert await world.is_direct()
 
 
 async def test_a_reader_keeps_one_slot_so_that_no_read_takes_the_lock_of_all_readers() -> None:
