@@ -131,11 +131,11 @@ def compare_with_minio(
     """Compare Trilith's performance with MinIO's.
 
     The setups are one folder, four folders, three hosts with HTTPS, and a cluster on one machine. The table
-    `operations` has listings, tags, settings and other requests. The table `others` compares Trilith with SeaweedFS and
-    Garage instead.
+    `operations` has listings, tags, settings and other requests, and `keys` reads 100,000 keys in random order. The
+    table `others` compares Trilith with SeaweedFS and Garage instead.
 
-    Prints Markdown tables with the selected ROWS (default: all). Needs the programs `minio`, `weed`, `garage` and `go`,
-    which `make bench` installs. The three hosts are network namespaces, which need root.
+    Prints Markdown tables with the selected ROWS (default: all). Needs the programs `minio`, `mc`, `weed`, `garage` and
+    `go`, which `make bench` installs. The three hosts are network namespaces, which need root.
     """
     if only and (missing := set(rows) - set(tables.TABLES[only].workloads)):
         raise click.UsageError(f"The table {only} has no row {missing.pop()}; omit --table.")

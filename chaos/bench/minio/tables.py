@@ -20,7 +20,14 @@ from chaos.bench.minio.stores import (
     running_stores_on_one_machine,
     running_stores_on_three_hosts,
 )
-from chaos.bench.minio.workloads import OTHER_OPERATIONS, TRANSFERS, WORKLOADS, WorkloadSpeed, measure_workload_round
+from chaos.bench.minio.workloads import (
+    OTHER_OPERATIONS,
+    RANDOM_READS,
+    TRANSFERS,
+    WORKLOADS,
+    WorkloadSpeed,
+    measure_workload_round,
+)
 
 
 @dataclass(frozen=True)
@@ -56,6 +63,12 @@ TABLES = {
         "Other operations of `server` on one folder with HTTP",
         partial(running_stores_on_folders, 1),
         [*OTHER_OPERATIONS],
+        is_pinned=True,
+    ),
+    "keys": StoreComparison(
+        "Few and many keys of `server` on one folder with HTTP",
+        partial(running_stores_on_folders, 1),
+        ["get-small", "head", *RANDOM_READS],
         is_pinned=True,
     ),
     "drives": StoreComparison(

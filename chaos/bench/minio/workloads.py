@@ -101,7 +101,13 @@ OTHER_OPERATIONS = {
     },
 }
 
-WORKLOADS = TRANSFERS | OTHER_OPERATIONS
+RANDOM_READS = {
+    "get-random": Workload("GET 4 KiB of a random key", "get-random", 16, 4 * KIB, 100_000, "random"),
+    "head-random": Workload("HEAD of a random key", "head-random", 16, 4 * KIB, 100_000, "random"),
+}
+"""Reads that no cache helps. A user whose policy names a folder sends them, beside 20 PUTs a second."""
+
+WORKLOADS = TRANSFERS | OTHER_OPERATIONS | RANDOM_READS
 
 
 @dataclass(frozen=True)
@@ -137,6 +143,7 @@ def measure_workload_round(
     line = [str(client), f"-endpoint={access.endpoint}", f"-prefix={name}", f"-duration={seconds:f}s"]
     line += [f"-{flag}={value}" for flag, value in vars(workload).items() if flag != "title"]
     environ = {
+        "PATH": os.environ["PATH"],
         "AWS_ACCESS_KEY_ID": access.access_key,
         "AWS_SECRET_ACCESS_KEY": access.secret_key,
         "SSL_CERT_FILE": access.ca_file or os.devnull,

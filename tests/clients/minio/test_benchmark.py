@@ -39,6 +39,7 @@ def assert_nothing_is_left(folder):
         ("machine", 17, 11),
         ("server", 17, 11),
         ("operations", 38, 11),
+        ("keys", 4, 11),
         ("drives", 17, 11),
         ("others", 13, 14),
     ],

@@ -35,7 +35,8 @@ const (
 	region        = "us-east-1"
 	folders       = 100 // over which the stored objects are spread
 	keysPerDelete = 100
-	overtimeMax   = 3 * time.Minute // to store the objects, and to finish the last operations
+	overtimeMax   = 3 * time.Minute       // to store the objects, and to finish the last operations
+	storingMax    = 20 * time.Millisecond // the additional time for each stored object
 )
 
 var (
@@ -51,6 +52,7 @@ var (
 	operations = map[string]func(number int64){
 		"put": put, "trailer": putWithTrailer, "parts": putParts,
 		"get": get, "first": get, "connect": get, "range": getRange, "head": head, "delete": remove, "mixed": mixed,
+		"get-random": atRandom(get), "head-random": atRandom(head),
 	}
 
 	// objectsUsedUp has the operations that use each stored object once, with their number of objects.
@@ -66,9 +68,12 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	time.AfterFunc(*duration+overtimeMax, func() { log.Fatal("the store has not responded in time") })
+	time.AfterFunc(*duration+overtimeMax+time.Duration(*stored)*storingMax, func() { log.Fatal("the store has not responded in time") })
 	maps.Copy(operations, otherOperations)
-	connect()
+	connect(credentials.NewEnvAWS())
+	if !must(client.BucketExists(ctx, *bucket)) {
+		createBucket()
+	}
 	noise = make([]byte, min(*size, chunk)+mib)
 	cryptorand.Read(noise)
 	store()
@@ -87,21 +92,18 @@ func main() {
 	fmt.Println(count, time.Since(began).Seconds())
 }
 
-func connect() {
+func connect(keys *credentials.Credentials) {
 	address := must(url.Parse(*endpoint))
 	transport = must(minio.DefaultTransport(address.Scheme == "https"))
 	transport.MaxIdleConnsPerHost = max(16, *clients)
 	client = must(minio.New(address.Host, &minio.Options{
-		Creds:        credentials.NewEnvAWS(),
+		Creds:        keys,
 		Secure:       address.Scheme == "https",
 		BucketLookup: minio.BucketLookupPath,
 		Region:       region,
 		Transport:    transport,
 	}))
 	core = minio.Core{Client: client}
-	if !must(client.BucketExists(ctx, *bucket)) {
-		createBucket()
-	}
 }
 
 // store writes the objects that the operation reads, unless an earlier round has. It then reads each object once, so

@@ -78,10 +78,12 @@ func createBucket() {
 		putPolicy(0)
 		putLifecycle(0)
 		putBucketTags(0)
+	case "random":
+		addUser()
 	}
 }
 
-// prepare stores what an operation reads besides objects.
+// prepare sets up what an operation needs besides objects.
 func prepare() {
 	switch *operation {
 	case "get-tags":
@@ -91,6 +93,8 @@ func prepare() {
 	case "list-parts", "list-uploads":
 		openUpload = createUpload(*prefix)
 		putPart(*prefix, openUpload)
+	case "get-random", "head-random":
+		continueAsUser()
 	}
 }
 
