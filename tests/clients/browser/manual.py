@@ -34,8 +34,8 @@ def browse(browser, start):
         page.goto(start + path)
         headings[page.url] = page.locator("h1").first.inner_text()
     page.goto(f"{start}docs/")
-    page.get_by_role("link", name="Static websites and CDNs").first.click()
-    page.get_by_role("heading", name="Host names").wait_for()
+    page.get_by_role("link", name="Sharing and websites").first.click()
+    page.get_by_role("heading", name="Publish a static website").wait_for()
     return {"headings": headings, "responses": responses}
 
 

@@ -35,6 +35,7 @@ from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.verified_rows import VerifyingReader
+from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
 from metaraft.storage.member_folder import store_directory
 from metaraft.storage.quarantine import is_quarantined
 from tests.long_timeouts import LONG_TIMEOUTS
@@ -187,7 +188,8 @@ async def test_a_setting_is_read_directly_beside_writes_of_objects_but_not_besid
             nursery.start_soon(world.write, b"second")
             await world.wait_direct(direct=False)
             assert (await until(read))[0].value == value
-            nursery.start_soon(partial(world.writer.commit, SetBucketSetting("b", "s", b"new"), deadline=soon()))
+            for _ in range(SECOND_BATCH_COMMANDS_MIN):  # fewer would wait for the write
+                nursery.start_soon(partial(world.writer.commit, SetBucketSetting("b", "s", b"new"), deadline=soon()))
             await until(read, lambda found: found is None)
             world.processes.signal(signal.SIGCONT, *followers)
 
@@ -343,9 +345,9 @@ async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself(monke
 async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_waiting_reads(monkeypatch, role):
     here, is_local, calls, call = set(), Channel.is_local.fget, [], client.Call.send
 
-    def noting(sent, method, *more):
+    def noting(sent, method, *more, **options):
         calls.append(method)
-        call(sent, method, *more)
+        call(sent, method, *more, **options)
 
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
