@@ -11,10 +11,12 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 import pytest
 
-lazy from trilith._local_stores import FixtureServer
+if TYPE_CHECKING:  # pytest reads every name of a plugin, which would resolve a lazy import
+    from trilith._local_stores import FixtureServer
 
 _SERVE = "import trilith; trilith._serve_tests()"
 
@@ -34,6 +36,8 @@ def _run_server(*, like_minio: bool) -> Iterator[FixtureServer]:
 
     The server exits when its standard input closes, so it also exits if pytest is killed.
     """
+    from trilith._local_stores import FixtureServer  # noqa: PLC0415 - see above
+
     if sys.platform != "linux":
         raise RuntimeError("Trilith needs Linux: on this system, run the container image `trilith` instead")
     with (

@@ -55,5 +55,6 @@ def test_the_server_ends_with_a_killed_pytest():
     assert run_pytest(tests, "-s") == "started\n"
 
 
+@pytest.mark.guarantee
 def test_the_plugin_imports_nothing_of_the_store():
     assert "1 passed" in run_pytest("import sys\ndef test(): assert not {'trilith', 'trio', 'api'} & {*sys.modules}")
