@@ -58,7 +58,7 @@ class PromotedStateChecker:
         def execute_and_record(store: Store, begun: Any, entry: Any) -> Any:
             results = execute(store, begun, entry)
             if store.directory.parent.name != "standby":
-                store._machine.flush()
+                store._write_changes()
                 history[begun.applied].add(set_hash_to_bytes(begun.rows.set_hash).hex())
             return results
 
