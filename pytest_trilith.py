@@ -6,6 +6,8 @@ pytest imports this module in every run, so no part of Trilith is imported or st
 Each pytest process starts its own server, and so does each worker of pytest-xdist.
 """
 
+from __future__ import annotations  # pytest before 8.4.2 evaluates the annotations of fixtures
+
 import subprocess
 import sys
 import tempfile

@@ -1,11 +1,13 @@
 """The pytest plugin, in a pytest run of its own."""
 
+import inspect
 import os
 import subprocess
 import sys
 
 import pytest
 
+import pytest_trilith
 from tests.folders import short_folder
 from tests.polling import block_until
 
@@ -53,6 +55,12 @@ def test_each_worker_has_its_own_store_which_can_follow_aws():
 def test_the_server_ends_with_a_killed_pytest():
     tests = "import os\ndef test(trilith_store): print('started', flush=True); os.kill(os.getpid(), 9)"
     assert run_pytest(tests, "-s") == "started\n"
+
+
+@pytest.mark.guarantee
+@pytest.mark.parametrize("fixture", ["trilith_server", "trilith_store"])
+def test_the_signature_of_a_fixture_can_be_read_as_an_old_pytest_does(fixture):
+    assert inspect.signature(inspect.unwrap(getattr(pytest_trilith, fixture))).parameters
 
 
 @pytest.mark.guarantee
