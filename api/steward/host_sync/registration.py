@@ -140,14 +140,16 @@ def rotation_advice() -> str:
     return (
         "The host still has the secrets that it was given. Unless you erase its drives, replace them, on any host:\n"
         "  the root key:     trilith key rotate-root --revoke\n"
-        "  the cluster key:  trilith cluster-key rotate\n"
-        "  then the old one: trilith cluster-key remove --end-sessions\n"
+        "  the cluster key:  trilith cluster-key rotate, twice if `trilith cluster-key list` marks a key as next\n"
+        "  for Prometheus:   trilith metrics scrape-config, which has the new token\n"
+        "  then the old key: trilith cluster-key remove --end-sessions\n"
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
         "  the certificate:  trilith certificate renew --new-ca, or trilith certificate set for your own\n"
         "  the tokens:       remove each edge and standby, and add it again\n"
         "If you create a new CA, each client must fetch its certificate.\n"
-        "Also replace the metrics token, and the passwords of targets and webhooks.\n"
+        "If your backups open with the root password, run `trilith backup password`.\n"
+        "Also replace the passwords of targets and webhooks.\n"
         "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )
 
