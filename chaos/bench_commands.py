@@ -147,6 +147,8 @@ def compare_with_minio(
         )
     version = run_program("minio", "--version").splitlines()[0]
     client, profiler = compile_go_client(folder.resolve()), Profiler(folder) if perf else None
+    if only in (None, "keys"):
+        run_program("mc", "--version")
     others = other_stores.read_store_versions() if only in (None, "others") else []
     click.echo("\n".join([describe_python(), version, *others]))
     report = {}

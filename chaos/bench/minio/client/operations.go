@@ -79,7 +79,7 @@ func createBucket() {
 		putLifecycle(0)
 		putBucketTags(0)
 	case "random":
-		addUser()
+		check(addUser())
 	}
 }
 

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"log"
 	"math/rand/v2"
 	"net/url"
 	"os"
@@ -28,7 +27,7 @@ func atRandom(do func(int64)) func(int64) {
 }
 
 // addUser creates a user who may only use the folder of the stored objects. It has the secret of the root key.
-func addUser() {
+func addUser() error {
 	home, secret := must(os.MkdirTemp("", "mc")), os.Getenv("AWS_SECRET_ACCESS_KEY")
 	defer os.RemoveAll(home)
 	file := filepath.Join(home, "policy.json")
@@ -43,9 +42,10 @@ func addUser() {
 		mc := exec.Command("mc", arguments...)
 		mc.Env = []string{"HOME=" + home, "MC_HOST_store=" + address.String()}
 		if output, err := mc.CombinedOutput(); err != nil {
-			log.Fatalf("mc could not add the user: %v: %s", err, output)
+			return fmt.Errorf("mc could not add the user: %w: %s", err, output)
 		}
 	}
+	return nil
 }
 
 // continueAsUser signs all later requests as the user, and starts the writes.
