@@ -12,6 +12,7 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Disk
+from metaraft.storage.applier import Applier
 from metaraft.storage.latency import LatencyEstimate
 from tests.calls import by_file, counting
 from tests.metaraft.cluster import running_members, soon
@@ -29,7 +30,7 @@ CALLS_MAX = {
     3: {("put", 1): 830},
 }
 """By the number of members, then by the command and the size of its batch. Each limit is about 5 % above the usual
-count, which lacks the end of the transaction and the followers' execution."""
+count, which lacks the start and end of the transaction, and the followers' execution."""
 
 
 def command_of(kind, upload_id, number):
@@ -69,6 +70,8 @@ async def cheapest_batch(client, kind, batches, calls_max):
 async def test_commands_stay_within_their_python_calls(members, monkeypatch):
     monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     monkeypatch.setattr(LatencyEstimate, "has_last_sync_stalled", False)
+    keep_open = Applier._keep_transaction_open  # on a busy machine, each batch would begin a new transaction
+    monkeypatch.setattr(Applier, "_keep_transaction_open", lambda self, begun, _seconds: keep_open(self, begun, 1.0))
     numbers = itertools.count()
     async with running_members(members=members) as (_, client):
         disks = [RegisterDisk(Disk(disk_id(one), f"node-{one}", f"zone-{one}", 1)) for one in (1, 2, 3)]
