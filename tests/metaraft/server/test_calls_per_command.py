@@ -32,6 +32,9 @@ CALLS_MAX = {
 """By the number of members, then by the command and the size of its batch. Each limit is about 5 % above the usual
 count, which lacks the start and end of the transaction, and the followers' execution."""
 
+TIMED_WORK, TIMED_CALLS_MAX = ("ReadyLoop._step", "Store.begin_in_thread"), 300
+"""What a timer adds to a batch. On a busy machine each large batch outlasts a timer, which costs about 130 calls."""
+
 
 def command_of(kind, upload_id, number):
     key = str(number)
@@ -79,5 +82,6 @@ async def test_commands_stay_within_their_python_calls(members, monkeypatch):
         for (kind, size), calls_max in CALLS_MAX[members].items():
             calls = await cheapest_batch(client, kind, itertools.batched(numbers, size, strict=True), size * calls_max)
             found = f"one {kind} of {size} makes {calls.total() / size} calls, and its limit is {calls_max}"
-            assert calls.total() <= size * calls_max, f"{found}:\n{by_file(calls)}"
+            has_timer = size > 1 and any(name in TIMED_WORK for _file, name in calls)
+            assert calls.total() <= size * calls_max + has_timer * TIMED_CALLS_MAX, f"{found}:\n{by_file(calls)}"
             assert calls.total() > size * calls_max / 2, f"{found}; lower that limit"
