@@ -3,6 +3,7 @@
 import itertools
 from collections import Counter
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -12,7 +13,6 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Disk
-from metaraft.storage.applier import Applier
 from metaraft.storage.latency import LatencyEstimate
 from tests.calls import by_file, counting
 from tests.metaraft.cluster import running_members, soon
@@ -30,10 +30,7 @@ CALLS_MAX = {
     3: {("put", 1): 830},
 }
 """By the number of members, then by the command and the size of its batch. Each limit is about 5 % above the usual
-count, which lacks the start and end of the transaction, and the followers' execution."""
-
-TIMED_WORK, TIMED_CALLS_MAX = ("ReadyLoop._step", "Store.begin_in_thread"), 300
-"""What a timer adds to a batch. On a busy machine each large batch outlasts a timer, which costs about 130 calls."""
+count, which lacks the end of the transaction and the followers' execution."""
 
 
 def command_of(kind, upload_id, number):
@@ -73,15 +70,14 @@ async def cheapest_batch(client, kind, batches, calls_max):
 async def test_commands_stay_within_their_python_calls(members, monkeypatch):
     monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     monkeypatch.setattr(LatencyEstimate, "has_last_sync_stalled", False)
-    keep_open = Applier._keep_transaction_open  # on a busy machine, each batch would begin a new transaction
-    monkeypatch.setattr(Applier, "_keep_transaction_open", lambda self, begun, _seconds: keep_open(self, begun, 1.0))
     numbers = itertools.count()
     async with running_members(members=members) as (_, client):
         disks = [RegisterDisk(Disk(disk_id(one), f"node-{one}", f"zone-{one}", 1)) for one in (1, 2, 3)]
         await commit_all(client, [CreateBucket("b", "", COPIES), *disks])
         for (kind, size), calls_max in CALLS_MAX[members].items():
-            calls = await cheapest_batch(client, kind, itertools.batched(numbers, size, strict=True), size * calls_max)
+            batches = itertools.batched(numbers, size, strict=True)
+            with patch("tests.steady.STEP_S", 0.0001):  # on a busy machine, each batch would else outlast a timer
+                calls = await cheapest_batch(client, kind, batches, size * calls_max)
             found = f"one {kind} of {size} makes {calls.total() / size} calls, and its limit is {calls_max}"
-            has_timer = size > 1 and any(name in TIMED_WORK for _file, name in calls)
-            assert calls.total() <= size * calls_max + has_timer * TIMED_CALLS_MAX, f"{found}:\n{by_file(calls)}"
+            assert calls.total() <= size * calls_max, f"{found}:\n{by_file(calls)}"
             assert calls.total() > size * calls_max / 2, f"{found}; lower that limit"
