@@ -35,7 +35,6 @@ def test_the_tests_of_the_gate_pass(tmp_path, tests):
     options = {"cwd": ROOT, "env": os.environ | {"LD_PRELOAD": str(library)}, "text": True}
     assert subprocess.check_output([sys.executable, "-c", PRINT_SIZES, tmp_path], **options) == "16384 16384\n"
     line = [sys.executable, "-m", "pytest", "--part=quick", "--part=slow", "--tb=short", "--show-capture=no"]
-    line += ["-k", "not test_the_kernel_tells_which_pages_are_cached"]  # the kernel answers for its own pages
     with short_folder() as folder:  # the paths of sockets have a limit
         line += ["-p", "no:cacheprovider", f"--basetemp={folder}/t", tests]
         done = subprocess.run(line, check=False, stdout=subprocess.PIPE, **options)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cluster.linux import is_in_page_cache
+from cluster.linux import is_in_page_cache, libc
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.queries.objects import ListObjects
 from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
@@ -20,12 +20,14 @@ from metaraft.rows.uncommitted import UncommittedRows
 from tests.metaraft.metadata import put, with_bucket
 from tests.metaraft.tracked_rows import Tracked, create
 
+AT_PAGESZ = 6  # from elf.h
+
 
 @pytest.fixture
 def readers(tmp_path):
     metadata = with_bucket()
     for key in "abc":
-        metadata.do(put(key, bytes(4000)))
+        metadata.do(put(key, bytes(mmap.PAGESIZE - 96)))
     create(tmp_path, metadata.rows.scan(b"\1", b"\xff"))
     with Tracked(tmp_path) as database:
         yield ReadTransactionRunner(database.tree, PageFaultTracker())
@@ -52,7 +54,8 @@ async def test_a_drive_that_may_stall_is_read_in_threads_which_report_their_wait
     assert (await readers.read_in_thread(wait), readers.stalled_s) == (20, 0)
 
 
-def test_the_kernel_tells_which_pages_are_cached():
+def test_the_kernel_tells_which_pages_are_cached(monkeypatch):
+    monkeypatch.setattr(mmap, "PAGESIZE", libc.getauxval(AT_PAGESZ))  # `tests/test_large_pages.py` reports another size
     with mmap.mmap(-1, 3 * mmap.PAGESIZE) as pages:
         pages.madvise(mmap.MADV_RANDOM)
         pages[mmap.PAGESIZE] = 1
@@ -85,7 +88,7 @@ def test_a_large_database_is_read_on_the_event_loop_until_any_page_is_missing(re
     monkeypatch.setattr(cold_pages, "is_in_page_cache", lambda address, _: asked.add(address) is None)
     readers.pages.is_large = True
     assert readers.read_nowait(listing) == page
-    assert len(asked) > (len(page.objects) if mmap.PAGESIZE == 4096 else 0), "a value of 4,000 bytes has its own page"
+    assert len(asked) > len(page.objects), "each long value has its own page"
     for missing in asked:
         monkeypatch.setattr(cold_pages, "is_in_page_cache", lambda address, _, missing=missing: address != missing)
         with pytest.raises(MayBlock):
