@@ -241,11 +241,7 @@ async def first_difference(monkeypatch, website, seed):
 
 @pytest.mark.seeded
 @pytest.mark.parametrize(
-    "offset",
-    [
-        pytest.param(0, marks=pytest.mark.slow),
-        *(pytest.param(one, marks=pytest.mark.exhaustive if one < 5 else pytest.mark.soak) for one in range(1, 20)),
-    ],
+    "offset", [pytest.param(one, marks=pytest.mark.exhaustive if one else pytest.mark.slow) for one in range(20)]
 )
 async def test_everybody_can_do_exactly_what_the_owner_means(monkeypatch, tmp_path, offset):
     assert await first_difference(monkeypatch, tmp_path, int(os.environ.get(SIM_SEED, "1")) + offset) is None
