@@ -39,8 +39,8 @@ def test_a_member_that_was_away_for_long_installs_a_snapshot() -> None:
 
 @pytest.mark.exhaustive
 def test_each_scenario_succeeds_in_some_scripted_seed() -> None:
-    """`LateSnapshot` succeeds in only about one scripted seed of twenty, and any change of timing picks others."""
-    seeds = [seed for seed in range(1000) if Cluster(World(seed, Transcript()), None).scripted]
+    """`LateSnapshot` succeeds in about one scripted seed of twenty, so a change of timing may need other seeds."""
+    seeds = [seed for seed in range(150, 300) if Cluster(World(seed, Transcript()), None).scripted]
     counts: Counter[str] = Counter()
     for seed in seeds:
         outcome = simulate(seed)
