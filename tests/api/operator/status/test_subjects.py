@@ -284,7 +284,8 @@ async def a_replication_never_copies_a_byte(patch):
         assert (await w.facts())["findings"][0]["since"] == iso_time(since_ms)
         far.wire.is_truncated = False
         await near.caught_up()
-        await until(w.status, lambda shown: shown[0] == 0 and "replication of" not in shown[1])
+        await until(w.status, lambda shown: "replication of" not in shown[1])
+        assert "replication of" not in await w.shows("ok", 0)
         assert "facts:\n  replication of data to far: up to date\n" in (await w.status("--all"))[1]
 
 
