@@ -36,7 +36,7 @@ const (
 	folders       = 100 // over which the stored objects are spread
 	keysPerDelete = 100
 	overtimeMax   = 3 * time.Minute       // to store the objects, and to finish the last operations
-	storingMax    = 20 * time.Millisecond // the additional time for each stored object
+	storingMax    = 20 * time.Millisecond // for each object, if that is longer in total
 )
 
 var (
@@ -68,7 +68,8 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	time.AfterFunc(*duration+overtimeMax+time.Duration(*stored)*storingMax, func() { log.Fatal("the store has not responded in time") })
+	overtime := max(overtimeMax, time.Duration(*stored)*storingMax)
+	time.AfterFunc(*duration+overtime, func() { log.Fatal("the store has not responded in time") })
 	maps.Copy(operations, otherOperations)
 	connect(credentials.NewEnvAWS())
 	if !must(client.BucketExists(ctx, *bucket)) {
