@@ -6,7 +6,7 @@ All object stores in a comparison keep running throughout, and receive load one 
 import os
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from chaos.bench.minio.workloads import (
     WorkloadSpeed,
     measure_workload_round,
 )
+from cluster.limits import MIB
 
 
 @dataclass(frozen=True)
@@ -121,8 +122,9 @@ def run(
         stop.enter_context(_starting_processes_on(cores[-1:] if table.is_pinned else cores))
         trilith = stores[0]
         for name in table.workloads:
+            during_timing = partial(_with_files_cached, data) if name in RANDOM_READS else nullcontext
             rounds = [
-                [measure_workload_round(client, store, name, table.seconds) for store in stores]
+                [measure_workload_round(client, store, name, table.seconds, during_timing()) for store in stores]
                 for _ in range(table.rounds)
             ]
             ours, *others = map(WorkloadSpeed.median_of, zip(*rounds, strict=True))
@@ -133,6 +135,19 @@ def run(
                 measure_workload_round(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.cpu_fractions_by_category()
             on_row(row)
+
+
+@contextmanager
+def _with_files_cached(folder: str) -> Iterator[None]:
+    """First read all files of the stores into the page cache.
+
+    It takes minutes to fill a store, and a virtual machine may meanwhile evict the files of the other one.
+    """
+    for file in filter(Path.is_file, Path(folder).rglob("*")):
+        with suppress(FileNotFoundError), file.open("rb") as opened:  # the stores delete files meanwhile
+            while opened.read(MIB):
+                pass
+    yield
 
 
 @contextmanager
