@@ -131,7 +131,7 @@ def _rewrap_settings(file: Path, key: MasterKey | None) -> None:
 
 def _needed_keys(config: Config) -> set[MasterKey]:
     """Return the master keys without which this host cannot run. Raises Refused (NoMasterKey)."""
-    files = (*map(config.host_file, (*WRAPPED_FILES, FILE_NAME, STANDBY_FILE)), *_recipient_files(config))
+    files = (*map(config.host_file, (*WRAPPED_FILES, FILE_NAME, STANDBY_FILE)), *recipient_files(config))
     return {key for file in files for key in require_master_keys(_read_if_possible(file), file)}
 
 
@@ -147,11 +147,12 @@ def _rewrapped(file: Path, key: MasterKey | None) -> bytes:
 
 def _secret_files(config: Config) -> list[Path]:
     # A key that the owner has mounted read-only, away from the cluster's folder, stays as it is.
-    files = dict.fromkeys((*map(config.host_file, WRAPPED_FILES), *_recipient_files(config)))
+    files = dict.fromkeys((*map(config.host_file, WRAPPED_FILES), *recipient_files(config)))
     return [one for one in files if one.is_relative_to(config.base) or os.access(one.parent, os.W_OK)]
 
 
-def _recipient_files(config: Config) -> list[Path]:
+def recipient_files(config: Config) -> list[Path]:
+    """Return the possible paths of the keys that decrypt the shared files, which contain the cluster key."""
     folders = [config.host_file("cluster.key").parent, config.path(config.identity.tls)]
     folders += [replica_folder(config)] if os.path.exists(Path(config.base, STANDBY_FILE)) else []
     return [one / _RECIPIENT_FILE for one in folders]

@@ -170,6 +170,13 @@ def is_inside_cluster_folder(name: str) -> bool:
     return not Path(name).is_absolute() and ".." not in Path(name).parts
 
 
+def is_cluster_key_kept_outside(config: Config) -> bool:
+    """Return whether the owner keeps `cluster.key` outside the cluster folder, which may have a link to it. Blocks."""
+    name = config.identity.cluster_key
+    folders = (Path(one).resolve() for one in (config.base, config.home))
+    return not (is_inside_cluster_folder(name) and any(map(config.path(name).is_relative_to, folders)))
+
+
 def _with_checksum(setup: HostConfigBackup) -> HostConfigBackup:
     return replace(setup, checksum=blake3(msgspec.msgpack.encode(replace(setup, checksum=b""))).digest(16))
 

@@ -25,7 +25,7 @@ from blake3 import blake3
 from cluster.config import Config
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, TrilithError
-from cluster.local.setup import is_inside_cluster_folder
+from cluster.local.setup import is_cluster_key_kept_outside
 from cluster.master_key import MasterKey, wrapping_key_id
 from cluster.mirror_folders import MIRRORS
 from cluster.sealing import ClusterKeys
@@ -133,7 +133,7 @@ def rebuild_key_file(disks: Iterable[tuple[Path, str]]) -> bytes:
 def restore_missing_key_file(config: Config) -> bool:
     """Restore `cluster.key` from the copies if it is missing, and return whether it was restored. Blocks."""
     file = config.path(config.identity.cluster_key)
-    if file.exists() or _is_kept_outside(config) or not (content := rebuild_key_file(_disks_of(config))):
+    if file.exists() or is_cluster_key_kept_outside(config) or not (content := rebuild_key_file(_disks_of(config))):
         return False
     write_file(file, content, 0o600)
     return True
@@ -164,14 +164,8 @@ def _copy_file(disk: Path, cluster_id: str) -> Path:
     return disk / MIRRORS / f"{cluster_id}.key"
 
 
-def _is_kept_outside(config: Config) -> bool:
-    name = config.identity.cluster_key
-    folders = (Path(one).resolve() for one in (config.base, config.home))
-    return not (is_inside_cluster_folder(name) and any(map(config.path(name).is_relative_to, folders)))
-
-
 def _read_key_file(config: Config) -> _KeyFile:
-    if _is_kept_outside(config):
+    if is_cluster_key_kept_outside(config):
         return _KeyFile(is_kept_outside=True)
     with suppress(OSError, ValueError):
         content = (file := config.path(config.identity.cluster_key)).read_bytes()

@@ -98,6 +98,26 @@ def test_a_server_with_a_master_key_is_recovered_from_one_drive(folder):
             terminal.prepare("trilith server /mnt/d1 /mnt/d2", "trilith cat secret/numbers | cmp - numbers")
 
 
+def test_the_status_stops_warning_once_the_cluster_key_is_on_another_drive(folder):
+    warning, variables = "cluster.key is on a drive with data", {"TRILITH_DIR": f"{folder}/d1/data"}
+    with Drives(folder) as drives, Terminal(folder, {}, env=variables, enter=drives.enter) as terminal:
+        for name in ("d1", "keys"):
+            drives.mount(name, "tmpfs", 4 * TB)
+        terminal.callback(terminal.run, "trilith down")
+        terminal.prepare("trilith up --detach --port 0 --admin-port 0", "seq 500000 > numbers")
+        terminal.prepare("trilith bucket add secret --encrypt", "trilith put numbers secret/numbers")
+        terminal.prepare(f"trilith status | grep '{warning}'", "trilith down", "mv d1/data/cluster.key keys")
+        terminal.prepare(f"""sed -i 's|^cluster_key = .*|cluster_key = "{folder}/keys/cluster.key"|' d1/data/*.toml""")
+        terminal.prepare("trilith up --detach", "trilith cluster-key rotate")
+        terminal.prepare(
+            "trilith cat secret/numbers | cmp - numbers", "! find d1 -name '*.key' -not -path '*/tls/*' | grep ."
+        )
+        terminal.prepare("trilith status > status", "grep '  ok  ' status", "! grep 'a drive with data' status")
+        # A host keeps this key there if the folder of the cluster key is read-only.
+        terminal.prepare("mkdir -p d1/data/tls", "head -c 32 /dev/urandom > d1/data/tls/recipient.secret")
+        terminal.prepare("trilith status | grep 'tls/recipient.secret reveals the cluster key'")
+
+
 @runs(DRIVES, "To a cluster", "In a cluster", "From a cluster", "Rebalance", "Check the data")
 def test_a_cluster_changes_its_disks(folder):
     replace = {"/mnt/d2": folder / "data/chunk-2", "/mnt": folder / "mnt", "/dev/NEW": "-t tmpfs -o size=4T new"}

@@ -1,7 +1,9 @@
 """The status section for encryption: the named keys (KMS keys), and whether the cluster key is stored apart from the
 data."""
 
+import os
 import time
+from pathlib import Path
 
 import trio
 
@@ -12,7 +14,8 @@ from api.operator.schema import EncryptionFacts
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.config import Config
-from cluster.local.key_wrapping import is_wrapping_pending, master_key_id
+from cluster.local.key_wrapping import is_wrapping_pending, master_key_id, recipient_files
+from cluster.local.setup import is_cluster_key_kept_outside
 from cluster.master_key import WRAPPING_LEVEL
 from cluster.text import plural
 from cluster.volumes import volume_of_folder
@@ -21,6 +24,8 @@ from metaraft.protocol.model import SpaceInfo
 
 CREDENTIAL_EXPIRY_WARNING_S = 24 * 3600
 """The remaining lifetime of Vault credentials below which the cluster is reported as degraded."""
+
+_SET_MASTER_KEY = "set a master key with TRILITH_MASTER_KEY_FILE"
 
 _ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
     ("trilith_kms_keys", "Named encryption keys.", lambda one: one.keys),
@@ -40,14 +45,15 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Report the named encryption keys, and which of them this process cannot use."""
     found, file = await read_named_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
-    master_id, is_pending = await trio.to_thread.run_sync(_read_wrapping, survey.config)
+    master_id, is_pending, is_outside = await trio.to_thread.run_sync(_read_key_protection, survey.config)
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of_folder, file)).drive if keys else ""
     drives = {
         *survey.memory.drives.values(),
         *(site.drive for site in HardwareLayout.from_registered_disks(space, survey.nodes).sites),
     }
-    is_copied = len(drives - {"", drive}) == 1 and survey.config.mirror.enabled  # see `metaraft.mirror.key_copies`
+    # A single other drive gets a whole copy (`metaraft.mirror.key_copies`).
+    is_copied = len(drives - {"", drive}) == 1 and survey.config.mirror.enabled and not is_outside
     unreadable = sum(one.unreadable_object_count for one in found)
     states = await survey.keys.check_keys(found)
     survey.facts.encryption = facts = EncryptionFacts(
@@ -68,6 +74,9 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault_status(states, report)
     _report_summary_and_advice(facts, report)
+    if keys and is_outside and not master_id and not facts.cluster_key_on_data_drive:
+        for exposed in await trio.to_thread.run_sync(_recipients_on_drives, survey.config, drives - {""}):
+            report.add("advice", f"{exposed} reveals the cluster key, and is on a drive with data: {_SET_MASTER_KEY}")
     if master_id:
         report.add("fact", f"the master key {master_id} wraps this host's keys, and each start needs it")
     elif is_pending:
@@ -76,8 +85,12 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     report.add_metrics(_ENCRYPTION, [facts])
 
 
-def _read_wrapping(config: Config) -> tuple[str, bool]:
-    return master_key_id(config), is_wrapping_pending(config)
+def _read_key_protection(config: Config) -> tuple[str, bool, bool]:
+    return master_key_id(config), is_wrapping_pending(config), is_cluster_key_kept_outside(config)
+
+
+def _recipients_on_drives(config: Config, drives: set[str]) -> list[Path]:
+    return [one for one in recipient_files(config) if os.path.exists(one) and volume_of_folder(one).drive in drives]
 
 
 def _report_vault_status(states: NamedKeyHealth, report: SectionReport) -> None:
@@ -96,6 +109,6 @@ def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) ->
         report.add("fact", f"encryption: {counts}; they are lost without cluster.key, which each backup contains")
     if facts.cluster_key_on_data_drive:
         risk = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it"
-        report.add("advice", f"{risk}: set a master key with TRILITH_MASTER_KEY_FILE")
+        report.add("advice", f"{risk}: {_SET_MASTER_KEY}")
     if facts.unreadable:
         report.add("advice", f"the encryption key of {plural(facts.unreadable, 'object')} was removed", "check")
