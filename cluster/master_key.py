@@ -162,7 +162,7 @@ def find_master_key(wanted_id: str, file: Path | None = None) -> MasterKey:
         if (key := known if known and known.id == wanted_id else _ask_supervisor(folder)) and key.id == wanted_id:
             _running_hosts[folder] = key
             return key
-    step = f"Set {MINIO_VARIABLE} or {VARIABLE} to that key"
+    step = f"Set {MINIO_VARIABLE} or {VARIABLE} to that key, or {VARIABLE}_FILE to its file"
     if given:
         step = f"{given[0]} has another key. To change the master key, also set {OLD_VARIABLE} to the previous one"
     text = f"the secrets in {file.parent if file else 'this folder'} are wrapped by the master key {wanted_id}"

@@ -119,15 +119,19 @@ def unwrap_cluster_keys(wrapped: bytes, password: str) -> ClusterKeys | None:
     return ClusterKeys.decode(plain.decode())
 
 
-def encode_password_file(password: str) -> bytes:
-    """Return the content of `BACKUP_PASSWORD_FILE` for a new password. Raises Refused (BadSecret) if it is not
-    allowed."""
+def check_new_password(password: str) -> None:
+    """Raise Refused (BadSecret) if this is not allowed as a backup password."""
     if not password.isprintable() or password != password.strip() or len(password) not in _LENGTHS:
         raise Refused(
             "BadSecret", "a backup password must have 8 to 1024 characters on one line, without spaces at its ends"
         )
     if _is_well_known(password):
         raise Refused("BadSecret", "this password is well known, or is an unexpanded variable; choose another one")
+
+
+def encode_password_file(password: str) -> bytes:
+    """Return the content of `BACKUP_PASSWORD_FILE` for a new password. Raises like `check_new_password`."""
+    check_new_password(password)
     salt = os.urandom(_SALT_BYTES)
     return msgspec.json.encode(_PublicHalf(salt, _derive_key(password.encode(), salt).public_key().public_bytes_raw()))
 

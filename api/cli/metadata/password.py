@@ -16,7 +16,7 @@ from api.client.progress import escape_for_terminal
 from api.host.backup.passwords import PASSWORD_VARIABLE, BackupSecrets
 from api.host.backup.upkeep import store_keys_in_all_backups
 from api.host.sharing import ChangePublisher
-from api.steward.backup_password import NEEDS_KEY_FILE, BackupPassword, encode_password_file
+from api.steward.backup_password import NEEDS_KEY_FILE, BackupPassword, check_new_password, encode_password_file
 from api.steward.host_sync.items import encode_contents
 from cluster.config import Config
 from cluster.disk import is_read_only
@@ -27,7 +27,10 @@ from cluster.input_files import read_nonempty_file, read_secret
 from cluster.local.supervisor import wait_until_host_files_saved
 from cluster.log import log_only_errors
 
-LACKS_PASSWORD = f"the backup is saved, but {NEEDS_KEY_FILE}. `trilith backup password` sets one"
+LACKS_PASSWORD = (
+    f"the backup is saved, but {NEEDS_KEY_FILE}. Its root password is generated or too easy to guess, so it does not "
+    "count as one. `trilith backup password` sets one"
+)
 
 
 def _read_password(_context: click.Context, _option: click.Parameter, file: str | None) -> str:
@@ -115,10 +118,16 @@ def adopt_given_password(config: Config, password: str) -> tuple[str, str]:
 
 
 def _ask_for_new_password() -> str:
-    if sys.stdin.isatty():
-        with suppress(click.Abort):
-            return str(click.prompt("New backup password", hide_input=True, confirmation_prompt=True, err=True))
-        raise KeyboardInterrupt
+    while sys.stdin.isatty():
+        try:
+            password = str(click.prompt("New backup password", hide_input=True, confirmation_prompt=True, err=True))
+            check_new_password(password)
+        except click.Abort:
+            raise KeyboardInterrupt from None
+        except Refused as error:
+            print_message(error.message)
+        else:
+            return password
     return ""
 
 

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from api.cli.metadata.password import _ask_for_new_password
 from api.host.backup.opening import open_destination
 from api.host.backup.passwords import PASSWORD_VARIABLE, BackupSecrets, key_file_for_backup_file
 from api.host.backup.upkeep import repeat_upkeep
@@ -103,6 +104,16 @@ async def test_a_new_password_opens_the_runs_of_every_cluster_key_and_the_old_on
         await site.command("backup", "password", option("the second one"))
     assert keys_in(tmp_path, "the second one") == {CLUSTER_KEY, NEWER_KEY}
     assert keys_in(tmp_path, "the first one") == keys_in(tmp_path, SECRET) == set()
+
+
+def test_the_prompt_asks_again_until_a_password_is_allowed(monkeypatch, capsys):
+    answers = iter(["longsecret123", "short", "chosen by the owner"])
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.prompt", lambda *_, **__: next(answers))
+    assert _ask_for_new_password() == "chosen by the owner"
+    known, short = capsys.readouterr().err.splitlines()
+    assert "is well known" in known
+    assert "must have 8 to 1024 characters" in short
 
 
 async def test_the_upkeep_stores_a_changed_root_password_or_reports_that_it_cannot(tmp_path):
