@@ -68,7 +68,7 @@ def _restore_objects_and_repair_backup(cluster: Cluster, saved: Path) -> None:
     """Restore deleted objects from the backup. Then flip a bit in one of its files, and run the backup again to repair
     the file."""
     own = f"--dir={cluster.directory}"
-    _run_trilith(cluster, "rm", "--recursive", f"{BUCKET}/1", own)
+    _run_trilith(cluster, "rm", "--recursive", "--partial-name", f"{BUCKET}/1", own)
     _run_trilith(cluster, "backup", "get", saved, BUCKET, "--into", BUCKET, own)
     files = sorted(file for file in saved.glob("*/**/*") if file.is_file() and file.stat().st_size)
     with (rotten := WORLD.random.choice(files)).open("r+b") as opened:
