@@ -115,7 +115,12 @@ def test_the_status_stops_warning_once_the_cluster_key_is_on_another_drive(folde
         terminal.prepare("trilith status > status", "grep '  ok  ' status", "! grep 'a drive with data' status")
         # A host keeps this key there if the folder of the cluster key is read-only.
         terminal.prepare("mkdir -p d1/data/tls", "head -c 32 /dev/urandom > d1/data/tls/recipient.secret")
-        terminal.prepare("trilith status | grep 'tls/recipient.secret reveals the cluster key'")
+        terminal.prepare("trilith status | grep 'tls/recipient.secret reveals.*set a master key'")
+        terminal.prepare(
+            "cp d1/data/tls/recipient.secret keys", "cp keys/{*.key,*.secret} d1/data", "trilith status > status"
+        )
+        for name in ("tls/recipient.secret", "data/recipient.secret", "data/cluster.key"):
+            terminal.prepare(f"grep '{name} reveals.*it is unused' status")
 
 
 @runs(DRIVES, "To a cluster", "In a cluster", "From a cluster", "Rebalance", "Check the data")

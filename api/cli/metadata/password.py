@@ -3,7 +3,6 @@
 import os
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from functools import wraps
 from pathlib import Path
 from typing import Any
@@ -28,8 +27,8 @@ from cluster.local.supervisor import wait_until_host_files_saved
 from cluster.log import log_only_errors
 
 LACKS_PASSWORD = (
-    f"the backup is saved, but {NEEDS_KEY_FILE}. Its root password is generated or too easy to guess, so it does not "
-    "count as one. `trilith backup password` sets one"
+    f"the backup is saved, but {NEEDS_KEY_FILE}. A root password that is generated or easy to guess does not count "
+    "as one. `trilith backup password` sets one"
 )
 
 
@@ -99,8 +98,10 @@ def adopt_given_password(config: Config, password: str) -> tuple[str, str]:
     it is better than none.
     """
     current = None
-    with suppress(Refused):  # the given password replaces a file that cannot be read
+    try:
         current = BackupPassword.of_cluster(config)
+    except Refused as error:  # the given password replaces a file that cannot be read
+        print_message(escape_for_terminal(error.message))
     if current is None and not password and sys.stdin.isatty():
         print_message("A restore needs the backup and a password that you choose. Keep it outside this machine.")
         password = _ask_for_new_password()
@@ -124,6 +125,8 @@ def _ask_for_new_password() -> str:
             check_new_password(password)
         except click.Abort:
             raise KeyboardInterrupt from None
+        except UnicodeDecodeError:
+            print_message(f"the terminal did not send this password as {sys.stdin.encoding}")
         except Refused as error:
             print_message(error.message)
         else:

@@ -75,8 +75,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     _report_vault_status(states, report)
     _report_summary_and_advice(facts, report)
     if keys and is_outside and not master_id and not facts.cluster_key_on_data_drive:
-        for exposed in await trio.to_thread.run_sync(_recipients_on_drives, survey.config, drives - {""}):
-            report.add("advice", f"{exposed} reveals the cluster key, and is on a drive with data: {_SET_MASTER_KEY}")
+        for exposed, step in await trio.to_thread.run_sync(_find_exposed_keys, survey.config, drives - {""}):
+            report.add("advice", f"{exposed} reveals a cluster key, and is on a drive with data: {step}")
     if master_id:
         report.add("fact", f"the master key {master_id} wraps this host's keys, and each start needs it")
     elif is_pending:
@@ -89,8 +89,18 @@ def _read_key_protection(config: Config) -> tuple[str, bool, bool]:
     return master_key_id(config), is_wrapping_pending(config), is_cluster_key_kept_outside(config)
 
 
-def _recipients_on_drives(config: Config, drives: set[str]) -> list[Path]:
-    return [one for one in recipient_files(config) if os.path.exists(one) and volume_of_folder(one).drive in drives]
+def _find_exposed_keys(config: Config, drives: set[str]) -> list[tuple[Path, str]]:
+    """Return the files on these drives that reveal a cluster key which is kept elsewhere, each with its remedy."""
+    beside_key, in_tls, *of_standby = recipient_files(config)
+    unused = [Path(config.base, "cluster.key"), Path(config.base, beside_key.name)]
+    steps = dict.fromkeys((in_tls, *of_standby), _SET_MASTER_KEY)
+    for one in [*unused, in_tls] if os.path.exists(beside_key) else unused:
+        steps[one] = "it is unused, so take it off that drive, and run `trilith cluster-key rotate`"
+    return [
+        (one, step)
+        for one, step in steps.items()
+        if os.path.exists(one) and volume_of_folder(one.resolve()).drive in drives
+    ]
 
 
 def _report_vault_status(states: NamedKeyHealth, report: SectionReport) -> None:
