@@ -71,6 +71,7 @@ from cluster.ports import (
 from cluster.process import make_parent_death_hook
 from cluster.twin_files import FORMAT_NAME, duplicate_file_paths, find_disks_in_subfolders, has_format_file
 from cluster.volumes import describe_missing_durability
+from cluster.work_folder import is_work_folder
 lazy from cluster.successors import make_successor_id
 
 STEWARD_NAME = "steward-1"
@@ -416,10 +417,11 @@ def socket_folder(directory: Path, cluster_id: str) -> str:
     """Return the folder for the cluster's Unix sockets.
 
     It is normally `run`, relative to the configuration, so that the cluster folder can be moved. If that path is too
-    long for a socket, a short temporary path that is unique to this cluster is used.
+    long for a socket, a short temporary path that is unique to this cluster is used. The supervisor of a work folder
+    always uses `run`.
     """
     own = directory / RUN_NAME
-    if len(str(own).encode()) + _SOCKET_NAME_BYTES <= UNIX_PATH_BYTES_MAX:
+    if is_work_folder(directory) or len(str(own).encode()) + _SOCKET_NAME_BYTES <= UNIX_PATH_BYTES_MAX:
         return RUN_NAME
     return str(Path(tempfile.gettempdir(), f"trilith-{os.getuid()}-{cluster_id[:12]}"))
 

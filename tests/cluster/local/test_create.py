@@ -156,6 +156,10 @@ def test_sockets_of_a_folder_with_a_long_path_are_in_a_short_one() -> None:
         assert len(str(listen).removeprefix("unix:")) <= UNIX_PATH_BYTES_MAX
 
 
+def test_a_new_node_of_a_work_folder_listens_where_its_supervisor_puts_it() -> None:
+    assert socket_folder(Path("/" + "d" * 50, "trilith-run-1000", "94mmoic0"), "ab" * 16) == "run"
+
+
 def test_private_folder_is_only_for_this_user(tmp_path: Path) -> None:
     ensure_private_folder(tmp_path / "new" / "run")
     assert mode(tmp_path / "new" / "run") == 0o700
