@@ -116,9 +116,10 @@ def explains(line, made, before, caller, *request):
     if found := re.match(r"the role policy (\S+) of ", line):
         return f"policy {found[1]}" in policies
     if line.startswith(f"{path.split('/')[1]}: the policy: "):
-        if "users get" in line and (f"anonymous {made.callers[caller][0]}", *request) in before:
+        opens_to_users = "is also open to every user" in line
+        if opens_to_users and (f"anonymous {made.callers[caller][0]}", *request) in before:
             return True
-        applies = "users get" in line or caller.startswith("anonymous")
+        applies = opens_to_users or caller.startswith("anonymous")
     else:
         applies = (found := re.match(r"permissions granted by (.*?): ", line)) and not policies.isdisjoint(
             found[1].split(", ")
