@@ -141,8 +141,11 @@ class Model:
         self._results_ms += min(step_ms, reading.elapsed_ms) if reading and self.clock else step_ms
         if reading is not None:
             first = Clock(reading.wall_ms, min(self.time_ms, reading.wall_ms))
-            self.clock = first if self.clock is None else self.clock.advanced_by(reading)
-        self.date_ms = self.time_ms if self.clock is None else self.clock.write_timestamp_ms(self.time_ms)
+            self.clock = clock = first if self.clock is None else self.clock.advanced_by(reading)
+            # A wall clock that is far behind takes back the time for retention, but not the time for expiry.
+            if (back_ms := -clock.unconfirmed_wall_offset_ms) > 0:
+                self.clock = Clock(clock.wall_ms, clock.wall_ms, clock.paused_ms + back_ms, clock.set_ms - back_ms)
+        self.date_ms = self.time_ms if self.clock is None else self.clock.expiry_clock.write_timestamp_ms(self.time_ms)
         while self._kept and self._kept[0][0] <= self._results_ms // MINUTE_MS:
             for key in self._kept.pop(0)[2]:
                 del self.results_by_key[key]

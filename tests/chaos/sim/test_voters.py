@@ -8,7 +8,7 @@ from chaos.sim.simulate_voters import simulate
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 100), marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [range(9), pytest.param(range(9, 100), marks=pytest.mark.soak)])
 def test_the_invariants_hold_while_members_change(seeds: range) -> None:
     counts: Counter[str] = Counter()
     for seed in seeds:
