@@ -68,10 +68,11 @@ class ReplicationWorkload:
                 self._site.record_violation(f"the replication of {_SOURCE} has not caught up: {link}")
                 return
             await trio.sleep(_PAUSE_S)
-        if await self._list_versions(_SOURCE) != await self._list_versions(_TARGET):
+        written, arrived = await self._list_versions(_SOURCE), await self._list_versions(_TARGET)
+        if written != arrived:
             self._site.record_violation(
-                f"the versions in the bucket {_TARGET} differ from those in the bucket {_SOURCE}, "
-                "or are in a different order"
+                f"the versions in the bucket {_TARGET} differ from those in the bucket {_SOURCE}, or are in a "
+                f"different order; missing: {[*{*written} - {*arrived}]}, extra: {[*{*arrived} - {*written}]}"
             )
 
     async def _list_versions(self, bucket: str) -> list[tuple[str, str, str, str | None]]:

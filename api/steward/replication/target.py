@@ -130,8 +130,8 @@ class CachedFeatureTest:
 class RemoteTarget:
     """The async client for one replication target. Its methods raise the errors of `S3Client`.
 
-    `is_trilith`, `why_no_originals` and `needs_no_guard` are set by `probe`. A Trilith with versioning needs no guard,
-    because it orders the replicas itself, and a write destroys nothing there.
+    `is_trilith` and `why_no_originals` are set by `probe`. A Trilith with versioning `needs_no_guard`, because it
+    orders the replicas itself, and a write destroys nothing there.
 
     `unsupported_features` contains the optional S3 features that the target has refused. `confirmed_shapes` contains
     the combinations of content type and user metadata names that the target is known to preserve. `has_trial_leftovers`
@@ -152,7 +152,7 @@ class RemoteTarget:
         # versions.
         self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
         self.is_trilith = self.needs_no_guard = False
-        self._versioning_read_at, self._reading_versioning = 0.0, trio.Lock()
+        self._versioning_expires_at, self._reading_versioning = -math.inf, trio.Lock()
         self.why_no_originals = why_version_ids_cannot_be_kept(None)
         self.part_slots = trio.Semaphore(PARALLEL_PARTS_MAX)
         self.unsupported_features: set[Hashable] = set()
@@ -202,16 +202,14 @@ class RemoteTarget:
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
         self.why_no_originals = why_version_ids_cannot_be_kept(response.get(KEEPS_ORIGINALS))
-        self.needs_no_guard, self._versioning_read_at = False, trio.current_time()
-        with suppress(Unavailable):
-            self.needs_no_guard = self.is_trilith and await self.is_versioning_enabled(default=False)
+        self._versioning_expires_at = -math.inf
 
     async def confirm_no_guard_needed(self) -> bool:
-        """Return `needs_no_guard`, after checking that the target's owner has not suspended the versioning."""
+        """Update and return `needs_no_guard`. It is true only briefly, because the owner may suspend the versioning."""
         async with self._reading_versioning:
-            if self.needs_no_guard and (now := trio.current_time()) - self._versioning_read_at > VERSIONING_CACHE_S:
-                self.needs_no_guard = await self.is_versioning_enabled(default=False)
-                self._versioning_read_at = now
+            if (now := trio.current_time()) >= self._versioning_expires_at:
+                self.needs_no_guard = self.is_trilith and await self.is_versioning_enabled(default=False)
+                self._versioning_expires_at = now + VERSIONING_CACHE_S if self.needs_no_guard else math.inf
         return self.needs_no_guard
 
     async def is_versioning_enabled(self, *, default: bool) -> bool:

@@ -182,9 +182,10 @@ class Transfer:
     async def _final_state_if_no_write_needed(self, current: Message | None) -> Delivery | None:
         """Return the version's final state if the target's current object makes a write unnecessary, otherwise None."""
         if current is None:
-            if self._replica.is_marker:
-                await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
-            return Delivery(self.delivery.link, "completed", NULL_VERSION_ID) if self._replica.is_marker else None
+            if not self._replica.is_marker or self._remote.needs_no_guard:
+                return None
+            await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
+            return Delivery(self.delivery.link, "completed", NULL_VERSION_ID)
         if self._replica.identifies_this_source_version(current):
             return await self._update_tags_and_lock(version_id_from_headers(current), current)
         if self._replica.is_superseded_by(current) or await self._replica.head_original_at_target() is not None:

@@ -62,7 +62,8 @@ async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_so
         await near.hold("changed")
         await near.ok("PUT", "/data/changed?retention", RETENTION)
         await near.ok("PUT", "/data/changed?tagging", tagging_document({"a": "b"}))
-        await near.ok("DELETE", "/data/deleted")
+        for _ in range(1 if foreign else 2):  # only Trilith gets a marker on top of another
+            await near.ok("DELETE", "/data/deleted")
         await near.put("overwritten", b"new")
         await near.wait()
         assert await far.history() == await near.history()

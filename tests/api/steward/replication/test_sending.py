@@ -7,6 +7,7 @@ import trio
 
 from api.core.encryption.headers import KEY_ID
 from api.steward.replication import target
+from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.steward.replication.sites import BOTH, ENABLED, LOCK, rule, two_sites
@@ -266,6 +267,25 @@ async def test_the_bandwidth_limit_holds_for_all_keys_together():
         await near.replicate()
         await near.caught_up()
         assert time.monotonic() - began > 400 / 1024  # a busy machine only adds to it
+
+
+async def test_no_marker_is_skipped_after_the_target_has_failed_to_tell_its_versioning(monkeypatch):
+    asked = trio.Event()
+
+    async def fail(*_, **__):
+        asked.set()
+        raise Unavailable("NoQuorum", "the target has no leader")
+
+    async with two_sites() as (near, far):
+        await near.replicate()
+        with monkeypatch.context() as patched:
+            patched.setattr(target.RemoteTarget, "is_versioning_enabled", fail)
+            await near.put("key", b"ours")
+            await asked.wait()
+        for key in ("key", "key", "absent"):
+            await near.ok("DELETE", f"/data/{key}")
+        await near.caught_up()
+        assert await far.history() == await near.history()
 
 
 async def test_a_target_keeps_its_only_copy_after_it_has_suspended_versioning(monkeypatch):
