@@ -13,6 +13,7 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Disk
+from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.storage.latency import LatencyEstimate
 from tests.calls import by_file, counting
 from tests.metaraft.cluster import running_members, soon
@@ -58,6 +59,9 @@ async def cheapest_batch(client, kind, batches, calls_max):
     for numbers in itertools.islice(batches, 300):
         if kind in ("overwrite", "delete"):
             await commit_all(client, [put(str(number)) for number in numbers])
+            # Neither the flush of these rows nor the start of the next transaction belongs to the counted batch.
+            await client.read(ListBuckets(), deadline=soon())
+            await client.commit(put("opens a transaction"), deadline=soon())
         with counting("tests.metaraft.cluster.Members._run") as calls:
             await commit_all(client, [command_of(kind, created.upload.upload_id, number) for number in numbers])
         counts.append(calls)
