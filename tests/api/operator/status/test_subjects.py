@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from api.app import build_api_process
+from api.core.data.worker_reports import read_workers
 from api.core.kms.registry import reseal_named_keys
 from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, notifications, report
 from api.operator.status.handler import FINDINGS_MAX, METADATA_SECTIONS, SUBJECTS
@@ -582,7 +583,8 @@ async def a_restored_cluster_has_undelivered_events(patch):
     async with dead_webhook(restored=True) as w:
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
         await until(w.facts, lambda facts: any(one["state"] == "paused" for one in facts["workers"]))
-        await until(w.facts, lambda facts: any(one["slices"] for one in facts["services"]))  # it holds the lease
+        await until(w.facts, lambda facts: any(one["slices"] for one in facts["services"]))
+        await until(lambda: read_workers(w.cluster.apps.nodes), lambda reports: reports.steward)  # it holds the lease
         patch.setattr(report, "STALLED_S", 0.0)
         patch.setattr("api.operator.status.notifications.LATE_S", 0)
         yield w
