@@ -182,7 +182,7 @@ class Transfer:
     async def _final_state_if_no_write_needed(self, current: Message | None) -> Delivery | None:
         """Return the version's final state if the target's current object makes a write unnecessary, otherwise None."""
         if current is None:
-            if not self._replica.is_marker or self._remote.needs_no_guard:
+            if not self._replica.is_marker or await self._may_record_marker_without_object():
                 return None
             await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
             return Delivery(self.delivery.link, "completed", NULL_VERSION_ID)
@@ -198,6 +198,14 @@ class Transfer:
         if await self._replica.would_destroy_only_copy(current):
             raise Refused("NewerReplica", _ONLY_COPY_MESSAGE)
         return None
+
+    async def _may_record_marker_without_object(self) -> bool:
+        """Return whether a delete marker is worth sending for a key that has no current object at the target.
+
+        Only a Trilith recognizes a marker that it already has. Another store would add one with each attempt.
+        """
+        remote = self._remote
+        return remote.needs_no_guard or (self._is_trilith and await remote.is_versioning_enabled(default=True))
 
     async def _settle_conflict(self) -> Delivery:
         """Return the state of a version that the target has refused, because the key got a later write there."""

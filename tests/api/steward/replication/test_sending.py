@@ -10,7 +10,8 @@ from api.steward.replication import target
 from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB
 from tests.api.protocols.s3.local_dialect import md5
-from tests.api.steward.replication.sites import BOTH, ENABLED, LOCK, rule, two_sites
+from tests.api.protocols.s3.permissions.users import user
+from tests.api.steward.replication.sites import BOTH, ENABLED, LOCK, rule, site, two_sites
 from tests.api.users import operator
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -18,9 +19,9 @@ from tests.seeded import random_bytes
 PARTS = {1: random_bytes(5 * MIB), 3: b"the last part"}
 
 
-async def shown(site, key):
+async def shown(cluster, key):
     """All that a client sees of an object, except what names a version or a request."""
-    answer = await site.ok("GET", f"/data/{key}", b"", {"x-amz-checksum-mode": "ENABLED"})
+    answer = await cluster.ok("GET", f"/data/{key}", b"", {"x-amz-checksum-mode": "ENABLED"})
     own = (
         "last-modified",
         "request-id",
@@ -32,7 +33,7 @@ async def shown(site, key):
         "revision",
     )
     headers = {name: value for name, value in answer.headers.items() if not name.endswith(own)}
-    return headers, answer.body, (await site.ok("GET", f"/data/{key}?tagging")).body
+    return headers, answer.body, (await cluster.ok("GET", f"/data/{key}?tagging")).body
 
 
 def retention(mode, year):
@@ -45,8 +46,8 @@ def retention(mode, year):
 @pytest.mark.exhaustive
 async def test_a_replica_equals_its_version_and_follows_its_tags_and_lock(foreign):
     async with two_sites(foreign=foreign) as (near, far):
-        for site in (near, far):
-            await site.ok("PUT", "/data?object-lock", LOCK)
+        for each in (near, far):
+            await each.ok("PUT", "/data?object-lock", LOCK)
         described = {
             "content-type": "text/plain",
             "cache-control": "no-cache",
@@ -285,6 +286,19 @@ async def test_no_marker_is_skipped_after_the_target_has_failed_to_tell_its_vers
         for key in ("key", "key", "absent"):
             await near.ok("DELETE", f"/data/{key}")
         await near.caught_up()
+        assert await far.history() == await near.history()
+
+
+async def test_no_marker_is_skipped_if_the_key_may_not_read_the_versioning_of_the_target():
+    allowed = {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}
+    async with site() as far, site() as near:
+        sender = await user(far.cluster, "sender", allowed, allowed | {"Effect": "Deny", "Action": "s3:GetBucketVer*"})
+        await near.add_target(far, key=(sender.access, sender.secret))
+        await near.replicate()
+        await near.put("key", b"ours")
+        for key in ("key", "key", "absent"):
+            await near.ok("DELETE", f"/data/{key}")
+        assert (await near.caught_up())["failed"] == 0
         assert await far.history() == await near.history()
 
 
