@@ -46,6 +46,11 @@ def master_key_id(config: Config) -> str:
     return next(filter(None, (wrapping_key_id(_read_if_possible(one)) for one in files)), "")
 
 
+def is_plain(file: Path) -> bool:
+    """Return whether a key file exists, and no master key wraps it."""
+    return os.path.exists(file) and not wrapping_key_id(_read_if_possible(file))
+
+
 def apply_master_key_at_start(config: Config) -> tuple[MasterKey | None, str]:
     """Make the supplied master key the key of a stopped host. Return the host's key, and any message for its owner.
 

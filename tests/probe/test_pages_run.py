@@ -121,6 +121,11 @@ def test_the_status_stops_warning_once_the_cluster_key_is_on_another_drive(folde
         )
         for name in ("tls/recipient.secret", "data/recipient.secret", "data/cluster.key"):
             terminal.prepare(f"grep '{name} reveals.*it is unused' status")
+        # A master key wraps the other files, but not the copy of the cluster key that the owner has left behind.
+        terminal.prepare("trilith down", "openssl rand -base64 32 > master")
+        terminal.prepare("TRILITH_MASTER_KEY_FILE=$PWD/master trilith up --detach", "trilith status --all > status")
+        terminal.prepare("grep 'the master key .* wraps' status", "! grep recipient.secret status")
+        terminal.prepare("grep 'data/cluster.key reveals.*it is unused' status")
 
 
 @runs(DRIVES, "To a cluster", "In a cluster", "From a cluster", "Rebalance", "Check the data")

@@ -14,7 +14,7 @@ from api.operator.schema import EncryptionFacts
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.config import Config
-from cluster.local.key_wrapping import is_wrapping_pending, master_key_id, recipient_files
+from cluster.local.key_wrapping import is_plain, is_wrapping_pending, master_key_id, recipient_files
 from cluster.local.setup import is_cluster_key_kept_outside
 from cluster.master_key import WRAPPING_LEVEL
 from cluster.text import plural
@@ -74,7 +74,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault_status(states, report)
     _report_summary_and_advice(facts, report)
-    if keys and is_outside and not master_id and not facts.cluster_key_on_data_drive:
+    if keys and is_outside and not facts.cluster_key_on_data_drive:
         for exposed, step in await trio.to_thread.run_sync(_find_exposed_keys, survey.config, drives - {""}):
             report.add("advice", f"{exposed} reveals a cluster key, and is on a drive with data: {step}")
     if master_id:
@@ -97,9 +97,7 @@ def _find_exposed_keys(config: Config, drives: set[str]) -> list[tuple[Path, str
     for one in [*unused, in_tls] if os.path.exists(beside_key) else unused:
         steps[one] = "it is unused, so take it off that drive, and run `trilith cluster-key rotate`"
     return [
-        (one, step)
-        for one, step in steps.items()
-        if os.path.exists(one) and volume_of_folder(one.resolve()).drive in drives
+        (one, step) for one, step in steps.items() if is_plain(one) and volume_of_folder(one.resolve()).drive in drives
     ]
 
 
