@@ -11,6 +11,7 @@ from api.host.backup.passwords import PASSWORD_VARIABLE, BackupSecrets, key_file
 from api.host.backup.upkeep import repeat_upkeep
 from api.steward.backup_password import BackupPassword, encode_password_file
 from cluster.errors import Refused
+from cluster.host_files import BACKUP_PASSWORD_FILE
 from cluster.identity import Credentials, random_credentials, read_cluster_keys, write_cluster_keys, write_credentials
 from cluster.sealing import ClusterKeys, PreviousKey
 from metaraft.backup import save
@@ -107,13 +108,24 @@ async def test_a_new_password_opens_the_runs_of_every_cluster_key_and_the_old_on
 
 
 def test_the_prompt_asks_again_until_a_password_is_allowed(monkeypatch, capsys):
-    answers = iter(["longsecret123", "short", "chosen by the owner"])
+    answers = iter([b"longsecret123", b"short", "ein Schlüssel".encode("latin-1"), b"chosen by the owner"])
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
-    monkeypatch.setattr("click.prompt", lambda *_, **__: next(answers))
+    monkeypatch.setattr("click.prompt", lambda *_, **__: next(answers).decode())
     assert _ask_for_new_password() == "chosen by the owner"
-    known, short = capsys.readouterr().err.splitlines()
+    known, short, undecodable = capsys.readouterr().err.splitlines()
     assert "is well known" in known
     assert "must have 8 to 1024 characters" in short
+    assert "the terminal did not send this password as" in undecodable
+
+
+async def test_a_given_password_replaces_a_password_file_that_cannot_be_read(tmp_path, option):
+    async with running_site(tmp_path) as site:
+        await site.command("backup", "password", option("the first one"))
+        (site.base / BACKUP_PASSWORD_FILE).write_bytes(b"{")
+        done = await site.command("backup", "add", tmp_path, option("the second one"))
+        assert "cannot be read; `trilith backup password` writes it again" in done.stderr
+        assert "the backup password is set" in done.stderr
+    assert keys_in(tmp_path, "the second one") == {CLUSTER_KEY}
 
 
 async def test_the_upkeep_stores_a_changed_root_password_or_reports_that_it_cannot(tmp_path):
