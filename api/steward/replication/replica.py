@@ -63,11 +63,14 @@ class Replica:
     async def head(self, version_id: str = "", headers: dict[str, str] | None = None) -> Message | None:
         """Return the headers of a version at the target (by default the current version), or None if it does not
         exist."""
+        return await self._head(self._remote.version_query(version_id), headers)
+
+    async def _head(self, query: dict[str, str], headers: dict[str, str] | None = None) -> Message | None:
         try:
-            return await self._remote.request("HEAD", self.path, self._remote.version_query(version_id), headers)
+            return await self._remote.request("HEAD", self.path, query, headers)
         except Refused as error:
             if http_status_of(error) in ("404", "405") or (
-                http_status_of(error) == "400" and version_id not in ("", NULL_VERSION_ID)
+                http_status_of(error) == "400" and query.get("versionId", NULL_VERSION_ID) != NULL_VERSION_ID
             ):  # the version id is from a different object store
                 return None
             raise
@@ -178,6 +181,15 @@ class Replica:
         here = await self._cluster.meta.read(ListVersions(self.found.bucket.name, self.key))
         there = self.key, current.get("etag", "").strip('"'), current.get("content-length")
         return all((one.key, one.etag, str(one.size)) != there for one in here.versions)
+
+    async def would_destroy_hidden_copy(self, current: Message | None) -> bool:
+        """Like `would_destroy_only_copy`, for a version `null` at a Trilith that is not the `current` object. A write
+        replaces that version if the versioning is suspended."""
+        is_null_current = current is not None and version_id_from_headers(current) == NULL_VERSION_ID
+        if not self._remote.is_trilith or self._remote.needs_no_guard or is_null_current:
+            return False
+        hidden = await self._head({"versionId": NULL_VERSION_ID})
+        return hidden is not None and await self.would_destroy_only_copy(hidden)
 
     async def etag_of_other_key(self, current: Message) -> str | None:
         """Return the ETag of another key that needs the target's `current` object as its replica, or None.

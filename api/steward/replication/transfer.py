@@ -12,9 +12,9 @@ Replication never deletes a version at the target. A version that becomes curren
 sent as a new version, and the earlier replica stays. An upload that was interrupted stays too if its version is
 deleted, until a lifecycle rule of the target aborts it.
 
-A store other than Trilith gets a delete marker only if the key has a current object there. The retention of a replica
-is never shortened. `tests/api/steward/replication/test_stores.py` shows how each kind of change reaches each kind of
-store.
+A store other than Trilith gets a delete marker only if the key has a current object there. If its versioning is
+suspended, a write also replaces a version `null` that is not current. The retention of a replica is never shortened.
+`tests/api/steward/replication/test_stores.py` shows how each kind of change reaches each kind of store.
 """
 
 from collections.abc import Awaitable, Callable
@@ -138,6 +138,8 @@ class Transfer:
         self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
         if needs_head and (settled := await self._final_state_if_no_write_needed(current)) is not None:
             return settled
+        if await self._replica.would_destroy_hidden_copy(current):
+            raise Refused("NewerReplica", _ONLY_COPY_MESSAGE)
         try:
             written = await self._writer.write(self._replica, current)
         except Refused as error:

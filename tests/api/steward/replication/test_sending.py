@@ -289,17 +289,41 @@ async def test_no_marker_is_skipped_after_the_target_has_failed_to_tell_its_vers
         assert await far.history() == await near.history()
 
 
-async def test_no_marker_is_skipped_if_the_key_may_not_read_the_versioning_of_the_target():
+async def key_that_may_not_read_versioning(far):
     allowed = {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}
+    sender = await user(far.cluster, "sender", allowed, allowed | {"Effect": "Deny", "Action": "s3:GetBucketVer*"})
+    return sender.access, sender.secret
+
+
+async def test_no_marker_is_skipped_if_the_key_may_not_read_the_versioning_of_the_target():
     async with site() as far, site() as near:
-        sender = await user(far.cluster, "sender", allowed, allowed | {"Effect": "Deny", "Action": "s3:GetBucketVer*"})
-        await near.add_target(far, key=(sender.access, sender.secret))
+        await near.add_target(far, key=await key_that_may_not_read_versioning(far))
         await near.replicate()
         await near.put("key", b"ours")
         for key in ("key", "key", "absent"):
             await near.ok("DELETE", f"/data/{key}")
         assert (await near.caught_up())["failed"] == 0
         assert await far.history() == await near.history()
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+async def test_a_target_with_suspended_versioning_keeps_an_only_copy_that_a_marker_hides(method):
+    suspended = ENABLED.replace(b"Enabled", b"Suspended")
+    async with site() as far, site() as near:
+        await far.ok("PUT", "/data?versioning", suspended)
+        await far.ok("PUT", "/data/key", b"theirs")
+        await far.ok("PUT", "/data?versioning", ENABLED)
+        await far.ok("DELETE", "/data/key")
+        await far.ok("PUT", "/data?versioning", suspended)
+        written = await far.clock()
+        await until(near.clock, lambda date: date > written)
+        await near.add_target(far, key=await key_that_may_not_read_versioning(far))
+        await near.replicate()
+        await near.ok(method, "/data/key")
+        link = await until(near.link, lambda link: link["failed"] or not (link["waiting"] or link["searching"]))
+        assert (link["failed"], await far.body("key?versionId=null")) == (1, b"theirs")
+        await near.verify("--repair", "--overwrite", code=None)
+        assert (await near.caught_up())["failed"] == 0
 
 
 async def test_a_target_keeps_its_only_copy_after_it_has_suspended_versioning(monkeypatch):
