@@ -48,7 +48,7 @@ def master_key_id(config: Config) -> str:
 
 def is_plain(file: Path) -> bool:
     """Return whether a key file exists, and no master key wraps it."""
-    return os.path.exists(file) and not wrapping_key_id(_read_if_possible(file))
+    return os.path.isfile(file) and not wrapping_key_id(_read_if_possible(file))
 
 
 def apply_master_key_at_start(config: Config) -> tuple[MasterKey | None, str]:

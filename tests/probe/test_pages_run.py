@@ -123,9 +123,17 @@ def test_the_status_stops_warning_once_the_cluster_key_is_on_another_drive(folde
             terminal.prepare(f"grep '{name} reveals.*it is unused' status")
         # A master key wraps the other files, but not the copy of the cluster key that the owner has left behind.
         terminal.prepare("trilith down", "openssl rand -base64 32 > master")
-        terminal.prepare("TRILITH_MASTER_KEY_FILE=$PWD/master trilith up --detach", "trilith status --all > status")
+        with_master_key = "TRILITH_MASTER_KEY_FILE=$PWD/master trilith up --detach"
+        terminal.prepare(with_master_key, "trilith status --all > status")
         terminal.prepare("grep 'the master key .* wraps' status", "! grep recipient.secret status")
         terminal.prepare("grep 'data/cluster.key reveals.*it is unused' status")
+        # Nor can it wrap a key in a read-only folder.
+        terminal.prepare("trilith down", "mkdir d1/keys", "mv d1/data/cluster.key d1/keys")
+        terminal.prepare("ln -s $PWD/d1/keys/cluster.key d1/data", "mount --bind -o ro d1/keys d1/keys")
+        terminal.prepare("""sed -i 's|^cluster_key = .*|cluster_key = "cluster.key"|' d1/data/cluster.toml""")
+        terminal.prepare(with_master_key, "trilith status > status", "! grep 'it is unused' status")
+        terminal.prepare(f"grep '{warning}.*make its folder writable' status", "trilith down", "umount d1/keys")
+        terminal.prepare(with_master_key, "trilith status > status", "! grep 'a drive with data' status")
 
 
 @runs(DRIVES, "To a cluster", "In a cluster", "From a cluster", "Rebalance", "Check the data")

@@ -26,6 +26,7 @@ CREDENTIAL_EXPIRY_WARNING_S = 24 * 3600
 """The remaining lifetime of Vault credentials below which the cluster is reported as degraded."""
 
 _SET_MASTER_KEY = "set a master key with TRILITH_MASTER_KEY_FILE"
+_ALLOW_WRAPPING = "make its folder writable and restart, so that the master key wraps it"
 
 _ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
     ("trilith_kms_keys", "Named encryption keys.", lambda one: one.keys),
@@ -45,7 +46,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     """Report the named encryption keys, and which of them this process cannot use."""
     found, file = await read_named_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
-    master_id, is_pending, is_outside = await trio.to_thread.run_sync(_read_key_protection, survey.config)
+    master_id, is_pending, is_outside, is_unwrapped = await trio.to_thread.run_sync(_read_key_protection, survey.config)
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of_folder, file)).drive if keys else ""
     drives = {
@@ -63,7 +64,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         outdated=sum(one.outdated_key_use_count for one in found),
         unreadable=unreadable,
         problems=states.problems,
-        cluster_key_on_data_drive=not master_id
+        cluster_key_on_data_drive=is_unwrapped
         and (is_in_each_folder or (bool(drive) and (drive in drives or is_copied))),
     )
     for name, problem in facts.problems.items():
@@ -73,7 +74,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     ) and report.is_work_stalled(due):
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault_status(states, report)
-    _report_summary_and_advice(facts, report)
+    _report_summary_and_advice(facts, _ALLOW_WRAPPING if master_id else _SET_MASTER_KEY, report)
     if keys and is_outside and not facts.cluster_key_on_data_drive:
         for exposed, step in await trio.to_thread.run_sync(_find_exposed_keys, survey.config, drives - {""}):
             report.add("advice", f"{exposed} reveals a cluster key, and is on a drive with data: {step}")
@@ -85,8 +86,9 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     report.add_metrics(_ENCRYPTION, [facts])
 
 
-def _read_key_protection(config: Config) -> tuple[str, bool, bool]:
-    return master_key_id(config), is_wrapping_pending(config), is_cluster_key_kept_outside(config)
+def _read_key_protection(config: Config) -> tuple[str, bool, bool, bool]:
+    is_unwrapped = is_plain(config.host_file("cluster.key"))
+    return master_key_id(config), is_wrapping_pending(config), is_cluster_key_kept_outside(config), is_unwrapped
 
 
 def _find_exposed_keys(config: Config, drives: set[str]) -> list[tuple[Path, str]]:
@@ -109,7 +111,7 @@ def _report_vault_status(states: NamedKeyHealth, report: SectionReport) -> None:
         report.add("advice", f"not checked yet: {plural(states.unprobed, 'key')} in Vault", "status")
 
 
-def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) -> None:
+def _report_summary_and_advice(facts: EncryptionFacts, protection: str, report: SectionReport) -> None:
     if facts.keys:
         disabled = f" ({facts.disabled} disabled)" if facts.disabled else ""
         outdated = f", {facts.outdated:,} to be rewrapped" if facts.outdated else ""
@@ -117,6 +119,6 @@ def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) ->
         report.add("fact", f"encryption: {counts}; they are lost without cluster.key, which each backup contains")
     if facts.cluster_key_on_data_drive:
         risk = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it"
-        report.add("advice", f"{risk}: {_SET_MASTER_KEY}")
+        report.add("advice", f"{risk}: {protection}")
     if facts.unreadable:
         report.add("advice", f"the encryption key of {plural(facts.unreadable, 'object')} was removed", "check")
