@@ -89,8 +89,12 @@ def test_no_request_is_newly_allowed_unless_the_difference_is_named(number, tmp_
             new.ready()
             given = variables if random.random() < 0.7 else {}
             users = run_import(tmp_path / "new", "iam", tmp_path / "iam.zip", exit_code=None, variables=given)
-            buckets = run_import(tmp_path / "new", "s3", old.store.url)
-            lines = [f"{name}: {reason}" for name, reason in users["left_out"].items()] + buckets["differences"]
+            buckets = run_import(tmp_path / "new", "s3", old.store.url, exit_code=None)
+            withheld = tuple(line.partition("it would make")[0] for line in buckets["not_copied"])
+            assert all(start.endswith(": the policy: ") for start in withheld), buckets["not_copied"]
+            assert (buckets["present"], buckets["errors"]) == (buckets["at_source"], {})
+            lines = [f"{name}: {reason}" for name, reason in users["left_out"].items()]
+            lines += [line for line in buckets["differences"] if not line.startswith(withheld)]
             results = {"import": compare(made, before, made.allowed(new.store), lines)}
         with Service(TRILITH, [tmp_path / "old"], variables | {"TRILITH_ACCEPT_LOSSES": "999"}, "--apis=1") as new:
             results["takeover"] = compare(made, before, made.allowed(new.ready()), new.said.splitlines())
