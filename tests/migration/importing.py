@@ -17,10 +17,14 @@ def _environ(state):
 
 
 def run_import(cluster, *words, exit_code=0, variables=None):
-    """The report. The record is beside the cluster's folder. The `exit_code` None accepts an incomplete import too."""
+    """The report. The record is beside the cluster's folder. The `exit_code` None accepts an incomplete import too,
+    and a function derives the code from the report."""
     line = [*TRILITH, "import", *words, "--dir", cluster, "--json"]
     environ = _environ(cluster.parent) | (variables or {})
     done = subprocess.run(line, env=environ, capture_output=True, text=True, check=False)
+    if callable(exit_code):
+        assert done.stdout, done.stderr
+        exit_code = exit_code(json.loads(done.stdout))
     assert done.returncode in ((0, 8) if exit_code is None else (exit_code,)), done.stdout + done.stderr
     return json.loads(done.stdout)
 

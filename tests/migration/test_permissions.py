@@ -89,7 +89,9 @@ def test_no_request_is_newly_allowed_unless_the_difference_is_named(number, tmp_
             new.ready()
             given = variables if random.random() < 0.7 else {}
             users = run_import(tmp_path / "new", "iam", tmp_path / "iam.zip", exit_code=None, variables=given)
-            buckets = run_import(tmp_path / "new", "s3", old.store.url, exit_code=None)
+            buckets = run_import(
+                tmp_path / "new", "s3", old.store.url, exit_code=lambda report: 8 if report["not_copied"] else 0
+            )
             withheld = tuple(line.partition("it would make")[0] for line in buckets["not_copied"])
             assert all(start.endswith(": the policy: ") for start in withheld), buckets["not_copied"]
             assert (buckets["present"], buckets["errors"]) == (buckets["at_source"], {})
