@@ -77,6 +77,7 @@ class ChunkServer:
         self._under_replicated_flag = UnderReplicatedFlag(
             self._under_replicated, config.path(node.directory), store.health, self._threads
         )
+        self._is_unscanned = True
         self._pollers = Pollers(config, node)
         self._relay = Relay(self._store.seen.boot)
         # The disk's last state, with the time at which `_watch_disk` began to read it.
@@ -274,6 +275,7 @@ class ChunkServer:
 
     async def _handle_next_under_replicated(self, request: Request) -> bytes:
         body = decode_request(request, messages.NextUnderReplicatedRequest)
+        self._is_unscanned &= body.scanned_boot != self._store.seen.boot
         page = self._under_replicated.next_page(body.done, body.counted)
         self._under_replicated_flag.record_change()
         return _encode(messages.ChunkPage(*page))
@@ -362,6 +364,7 @@ class ChunkServer:
                 drive_s=store.syncs.typical_durations().drive_s,
                 folder=b"" if state == "failed" else store.cached_folder,
                 stalled_s=waited_s if waited_s >= STALLED_S_MIN else 0.0,
+                is_unscanned=self._is_unscanned,
             )
         )
 

@@ -749,14 +749,14 @@ class ChunkClient:
         await self._send(Method.NOTE_SHORT, messages.ReportUnderReplicatedRequest(tuple(ids), dropped), deadline)
 
     async def next_under_replicated(
-        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, deadline: float
+        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, scanned_boot: bytes = b"", deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
         """Return the oldest chunks that were reported as under-replicated, and whether more follow.
 
-        The daemon first forgets the chunks in `done`. For `dropped_before_scan`, see
+        The daemon first forgets the chunks in `done`. For `dropped_before_scan` and `scanned_boot`, see
         `messages.NextUnderReplicatedRequest`.
         """
-        body = messages.NextUnderReplicatedRequest(tuple(done), dropped_before_scan)
+        body = messages.NextUnderReplicatedRequest(tuple(done), dropped_before_scan, scanned_boot)
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline)
         return page.ids, page.more
 

@@ -395,10 +395,12 @@ class NextUnderReplicatedRequest(msgspec.Struct, frozen=True, array_like=True):
     responds with a `ChunkPage`.
 
     `counted` is the value that `NodeStatus.short_dropped` had at the start of a replica scan that has since finished.
+    `scanned_boot` clears `NodeStatus.is_unscanned` if it is the daemon's `boot`.
     """
 
     done: ChunkIds
     counted: int = 0
+    scanned_boot: bytes = b""
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -569,3 +571,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Whether reports of under-replicated chunks were lost, and the steward has not completed a replica scan since."""
     stalled_s: float = 0.0
     """How long the oldest running read or write has been waiting for the drive, or 0 if none is slow."""
+    is_unscanned: bool = False
+    """Whether no steward has found the disk's files since the daemon's start (`api.steward.repair.started_disks`)."""

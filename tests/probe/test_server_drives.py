@@ -82,11 +82,10 @@ def test_the_command_of_the_status_takes_out_a_drive_that_is_lost():
     (site := Site()).start(drives=4)
     objects = {"large": site.put("large", 2 * MIB), "small": site.put("small")}
     restart_with(site, site.servers[0].drives[1:])
-    [problem] = wait(lambda: site.status()["reasons"], lambda found: len(found) == 1 and "are served" in found[0])
+    wait(lambda: site.status()["reasons"], lambda found: len(found) == 1 and "no data is at risk" in found[0])
     site.follow(finding=site.problem("none of the given folders", "disk remove"))
     # The stripe from before the rewrite lacks a fragment until garbage collection has released it and a scan has run.
     wait(lambda: site.status()["reasons"], lambda reasons: not reasons, timeout_s=240)
-    assert "no data is at risk" in problem
     assert [len(site.status()[kind]) for kind in ("members", "chunkds")] == [3, 3]
     assert_has(site, objects)
 

@@ -224,6 +224,7 @@ def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(d
         server.populate()
         server.run("bucket", "add", "saved")
         server.run("put", __file__, "saved/file")
+        block_until(lambda: server.status()["at_risk"] is False)  # the scan after the start has ended
         with suppress(subprocess.CalledProcessError):
             drives.remount("abort", folders[0])
         [reason] = block_until(lambda: server.status()["reasons"], lambda found: "Unmount it" in str(found))

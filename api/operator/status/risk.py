@@ -10,6 +10,9 @@ One such row can prove a low margin, but a high margin needs a proof for the row
   because a write is acknowledged only then. A scan also proves that without the disks that were down at its start, for
   as long as they stay down.
 
+A daemon may have started from an older image of its disk. So no proof counts on a disk before the steward has found its
+files (`api.steward.repair.started_disks`).
+
 If neither proof suffices, the answer is None, which means "not known yet".
 """
 
@@ -93,24 +96,30 @@ def assess_data_risk(
     """
     disks = DiskSet.of(space.disks, survey.facts.state_time_ms, survey.config.timings.absent_after_s)
     zones, working = disks.zones, working_disks(survey)
-    failed, recorded, repair = zones.by_disk.keys() - working, space.under_replicated, space.repair
+    trusted = working & {one.disk_id for one in survey.statuses if not one.is_unscanned}
+    doubted, recorded, repair = zones.by_disk.keys() - trusted, space.under_replicated, space.repair
     is_fragile = repair is not None and repair.fragile > 0
     is_intact = recorded is None and not (are_reports_pending or is_fragile or (repair and repair.crowded))
     is_durable = not is_fragile and (recorded is None or (recorded.chunks is not None and not recorded.grown))
     is_scan_current = repair is not None and repair.disks == disks.identity and repair.chunks > 0
-    failed_since_scan = failed - disks.absent if is_scan_current else failed
+    doubted_since_scan = doubted - disks.absent if is_scan_current else doubted
     tolerated = dict({*repair.tolerated} & {*current_outages(space)}) if repair else {}
 
     def proven_margin(scheme: Scheme) -> int:
         margins = [-1]
         if is_intact:
-            margins.append(_margin_of_complete_chunks(zones, scheme, failed))
+            margins.append(_margin_of_complete_chunks(zones, scheme, doubted))
         if is_durable and scheme.disks > 1:
-            unscanned = failed_since_scan, failed - tolerated.keys()
+            unscanned = doubted_since_scan, doubted - tolerated.keys()
             margins += [1 - len({*map(zones.failure_domain, some)}) for some in unscanned]
         return max(margins)
 
-    proven = min(map(proven_margin, first.unread), default=1) if is_damage_listed else -1
+    def margin(chunk: ListedChunk) -> int:
+        if zones.survives_domain_loss(chunk.scheme, _on(chunk, trusted)):
+            return 1
+        return 0 if _is_readable(chunk, trusted) or not _is_readable(chunk, zones.by_disk.keys()) else -1
+
+    proven = min([1, *map(proven_margin, first.unread), *map(margin, first.chunks)]) if is_damage_listed else -1
     exposed = [chunk for chunk in first.chunks if not zones.survives_domain_loss(chunk.scheme, _on(chunk, working))]
     is_needed = any(_is_readable(chunk, zones.by_disk.keys()) and not _is_readable(chunk, working) for chunk in exposed)
     # A single copy is at risk by definition. So is the metadata, which has the small objects, on a single member.
@@ -122,7 +131,7 @@ def assess_data_risk(
     )
     return (
         True if is_at_risk else False if proven > 0 else None,
-        True if is_needed else False if proven >= 0 or not failed else None,
+        True if is_needed else False if proven >= 0 or working >= zones.by_disk.keys() else None,
     )
 
 

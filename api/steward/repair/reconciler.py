@@ -63,6 +63,7 @@ from api.steward.repair.replicas import OnSurplus, ReplicaManager, RestoreResult
 from api.steward.repair.scan_totals import add_plan_to_scan_counts
 from api.steward.repair.scan_triggers import ReplicaScanTriggers
 from api.steward.repair.shared_scans import SharedScans
+from api.steward.repair.started_disks import StartedDiskScan
 from api.steward.repair.writer_reports import confirm_replica_scan, restore_under_replicated
 from cluster.errors import Unavailable, suppress_refused
 from cluster.idle import is_idle
@@ -169,12 +170,18 @@ class Reconciler:
         # epoch, and the metadata's refusal would end the new lease.
         self._progress = self._new_progress_tracker(epoch)
         self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.schedule_check_of_all_chunks)
+        started = StartedDiskScan(self._meta, self._nodes, self._replicas, self._record_lacking_chunks)
+
+        async def scan_started_disks() -> float:
+            return 0.0 if await started.step() else POLL_S
+
         return [
             Worker("watch_disks", self._record_daemon_states, POLL_S),
             Worker("repair_all", partial(self._repair_all_chunks_if_due, epoch, _RepairAttempt()), POLL_S),
             Worker("repair_short", self._restore_under_replicated, POLL_S),
             Worker("repair_reported", self._repair_corrupt_or_missing_replicas, POLL_S),
             Worker("lost_objects", self._find_lost_objects, POLL_S),
+            Worker("started_disks", scan_started_disks, POLL_S),
         ]
 
     def share_worker(self, share: Share) -> Worker:
@@ -222,9 +229,19 @@ class Reconciler:
             is_known = (await self._read_space()).under_replicated is not None
             self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=is_known)
             if under_replicated and not is_known:
-                # The command uses revision 0, so that it does not invalidate a running replica scan.
-                with suppress_refused("DisksChanged"):
-                    await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
+                await self._record_lower_bound(under_replicated)
+
+    async def _record_lacking_chunks(self, under_replicated: int) -> None:
+        """Record in the metadata that a disk lacks files. The replica scan that its start has triggered finds them too,
+        but may take hours."""
+        async with self._reporting:
+            if (await self._read_space()).under_replicated is None:
+                await self._record_lower_bound(under_replicated)
+
+    async def _record_lower_bound(self, under_replicated: int) -> None:
+        # The command uses revision 0, so that it does not invalidate a running replica scan.
+        with suppress_refused("DisksChanged"):
+            await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
 
     async def _repair_corrupt_or_missing_replicas(self) -> float:
         await self.repair_reported()

@@ -157,7 +157,7 @@ class SimulatedClient(ChunkClient):
         await self._deliver_message(lambda: self._daemon.under_replicated.add(ids, dropped=dropped), deadline)
 
     async def next_under_replicated(
-        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, deadline: float
+        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, scanned_boot: bytes = b"", deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
         return await self._deliver_message(
             lambda: self._daemon.under_replicated.next_page(done, dropped_before_scan), deadline

@@ -6,10 +6,11 @@ import time
 from itertools import combinations, permutations
 
 import pytest
+import trio
 
 from api.host.folders import folder as host_folder
 from api.operator.status import risk
-from api.steward.repair import scanner
+from api.steward.repair import scanner, started_disks
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import Repair
 from chunkd.store.store import Store
@@ -48,6 +49,11 @@ def shows(site, text):
     return wait(site.status, lambda facts: text in str(facts["reasons"]))
 
 
+def known(site, fact):
+    """The first value of a fact of the status that is not "not known yet"."""
+    return wait(lambda: site.status()[fact], lambda value: value is not None)
+
+
 @pytest.mark.parametrize("layout", ["abcd", "abcde", "aabbcc", "aaabcd", "aab"])
 @pytest.mark.parametrize("scheme", [*map(Replicated, (1, 2, 3)), *(ErasureCoded(2, m) for m in (1, 2))], ids=str)
 def test_no_complete_chunk_has_a_lower_margin_than_the_status_assumes(layout, scheme):
@@ -72,7 +78,8 @@ def test_a_scheme_behind_many_small_objects_is_at_risk_and_keeps_its_second_driv
     site.run("bucket", "add", "thin", "--coded=3+1")
     body = site.put("large", 2 * MIB, bucket="thin")
     unplug(site, drives[3])
-    assert shows(site, "but data is at risk")["needs_failed_disks"] is False
+    shows(site, "but data is at risk")
+    assert known(site, "needs_failed_disks") is False
     abort(drives[2])
     shows(site, "Do not replace this drive, because some objects have no other copy")
     time.sleep(20)
@@ -84,7 +91,7 @@ def test_a_scheme_behind_many_small_objects_is_at_risk_and_keeps_its_second_driv
 def test_one_lost_drive_puts_no_data_at_risk_and_a_scan_proves_that_again_after_writes():
     scanner.SAMPLED_MAX = 5
     site, drives = large_server(drives=3)
-    assert site.status()["at_risk"] is False
+    assert known(site, "at_risk") is False
     unplug(site, drives[2])
     shows(site, "no data is at risk")
     answers = []
@@ -114,6 +121,91 @@ def test_a_scan_proves_nothing_about_a_chunk_that_needs_the_lost_drive_or_about_
     unplug(site, drives[2])
     time.sleep(30)
     assert shows(site, "it is not known yet whether data is at risk")["at_risk"] is None
+
+
+def image_before(site, drive, bucket="files", count=20):
+    """Take an image of a drive, and then store `count` objects."""
+    with site.stopped():
+        image = drive.copy_contents()
+    site.wait_ok()
+    for number in range(count):
+        site.put(number, bucket=bucket)
+    site.wait_ok()
+    return image
+
+
+def start_from(site, drive, image):
+    """Restart the server with the image on the drive. Repair waits until the result is called."""
+    is_held, usual = [True], Reconciler.repair_all
+
+    async def delayed(*given):
+        while is_held:  # noqa: ASYNC110
+            await trio.sleep(1)
+        return await usual(*given)
+
+    Reconciler.repair_all = delayed
+    with site.stopped():
+        drive.swap_contents(image)
+    wait(site.status, lambda facts: facts.get("ready"))
+    return is_held.clear
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("page", [4, 1000])
+def test_a_drive_that_starts_from_an_older_image_proves_nothing_until_it_has_its_files_again(page):
+    site, drives = large_server(drives=3)
+    risk.PAGE_FILES_MAX = started_disks.PAGE_MAX = page
+    repair = start_from(site, drives[1], image_before(site, drives[1]))
+    site.run("process", "stop", "chunk-3", "--force")
+    for _ in range(30):
+        time.sleep(1)
+        assert site.status()["at_risk"] is not False
+    repair()
+    shows(site, "no data is at risk")
+
+
+@pytest.mark.simulated
+def test_an_absent_disk_does_not_make_up_for_the_files_that_an_older_image_lacks():
+    site, drives = large_server(timings={"absent_after_s": 20})
+    site.run("bucket", "add", "two", "--copies=2")
+    for number in range(20):
+        site.put(number, bucket="two")
+    image = image_before(site, drives[1], count=0)
+    unplug(site, drives[3])
+    time.sleep(90)
+    repair = start_from(site, drives[1], image)
+    time.sleep(30)
+    assert site.status()["at_risk"] is not False
+    repair()
+    shows(site, "no data is at risk")
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("copies", [1, 2])
+def test_the_files_that_an_older_image_lacks_show_before_a_replica_scan_has_ended(copies):
+    site, drives = large_server(drives=3)
+    site.run("bucket", "add", "thin", f"--copies={copies}")
+    repair = start_from(site, drives[1], image_before(site, drives[1], "thin"))
+    facts = shows(site, "too few replicas")
+    assert (facts["state"], facts["classes"][0]["survives_disks"]) == ("degraded", 0)
+    repair()
+    if copies == 1:
+        shows(site, "objects are lost")
+    else:
+        site.wait_ok()
+
+
+@pytest.mark.simulated
+def test_a_restarted_disk_is_scanned_during_a_long_repair_and_counts_under_the_next_steward():
+    site, drives = large_server(drives=3)
+    Reconciler.repair_all, started_disks.PAGE_MAX = hang, 4
+    restart_with(site, drives)
+    assert known(site, "at_risk") is False
+    time.sleep(10)
+    started_disks.StartedDiskScan.step = hang
+    site.run("process", "restart", "steward-1", "--force")
+    site.run("process", "stop", "chunk-3", "--force")
+    assert shows(site, "chunk-3")["at_risk"] is False
 
 
 @pytest.mark.simulated

@@ -93,7 +93,10 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
 @state("A host is lost")
 async def _(monkeypatch: pytest.MonkeyPatch) -> None:
     spread(monkeypatch, {})
-    async with watched(2, members=3) as w:
+    monkeypatch.setattr(reconciler, "POLL_S", 0.2)
+    async with watched(2, members=3, stewards=1) as w:
+        await w.cluster.start("steward-1")
+        await until(w.facts, lambda facts: facts["at_risk"] is False)
         await w.shows("ok", 0, "layout: survives the loss of any one of three hosts\n")
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from api.runtime.workers.scan_period import routine_scan_pause_s
 from api.runtime.workers.worker import run_workers
-from api.steward.repair import reconciler, scan_triggers, scanner, shared_scans
+from api.steward.repair import reconciler, scan_triggers, scanner, shared_scans, started_disks
 from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
@@ -66,6 +66,7 @@ async def test_after_a_restart_only_that_disk_is_counted_unless_it_lacks_a_file(
         nursery.start_soon(run)
         before = await until(lambda: progress_of(o), lambda found: found and found.step == "done")
         assert before.count_ms > 0
+        await until(lambda: all(one.status and not one.status.is_unscanned for one in o.disks.nodes.status()))
         await stop_daemon(o, 1)
         asked.clear()
         o.meta.commits.clear()
@@ -111,6 +112,16 @@ async def test_a_count_continues_after_a_restart_and_a_long_one_puts_off_the_nex
 
 @pytest.mark.slow
 async def test_one_under_replicated_chunk_costs_no_additional_pass(tmp_path, monkeypatch):
+    restore = Reconciler._restore_chunks_found_by_scan
+
+    async def restore_late(*given):  # so that the scan of the started disk reports the file too
+        await until(lambda: reports)
+        await restore(*given)
+
+    reports, record = [], Reconciler._record_lacking_chunks
+    monkeypatch.setattr(Reconciler, "_record_lacking_chunks", lambda *given: reports.append(given) or record(*given))
+    monkeypatch.setattr(Reconciler, "_restore_chunks_found_by_scan", restore_late)
+    monkeypatch.setattr(started_disks, "RETRY_S", 0.1)
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
         nursery.start_soon(run)
@@ -140,3 +151,14 @@ async def test_an_under_replicated_chunk_is_not_taken_for_whole_when_its_daemon_
         nursery.start_soon(run)
         found = await until(lambda: progress_of(o), lambda found: found and (found.unanswered or found.step == "done"))
         assert (found.step, found.unanswered) == ("counting", ("n2",))
+
+
+@pytest.mark.slow
+async def test_disks_that_have_lost_a_chunk_count_as_scanned_once_the_loss_is_recorded(tmp_path, monkeypatch):
+    monkeypatch.setattr(started_disks, "RETRY_S", 0.1)
+    async with large(tmp_path, monkeypatch) as (o, nursery, run):
+        for disk in range(3):
+            o.disks.chunk_file(disk, bytes.fromhex(max(rows(o)))).unlink()
+        nursery.start_soon(run)
+        await until(lambda: all(one.status and not one.status.is_unscanned for one in o.disks.nodes.status()))
+        assert o.meta.state.ask(GetSpace()).space.under_replicated.lost == 1
