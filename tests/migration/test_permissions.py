@@ -133,4 +133,5 @@ def explains(line, made, before, caller, *request):
     is_on_bucket = path.count("/") == 1 or "acl" in query
     reasons = {"the condition": True, "NotResource": True, "ACLs": "acl" in query, "also covers buckets": is_on_bucket}
     reasons["s3:GetObjectVersion alone"] = request[0] == "GET" and query in ("", "versionId=null")
+    reasons["a key can list versions"] = query == "versions="
     return bool(applies) and any(fits and words in line for words, fits in reasons.items())

@@ -17,6 +17,7 @@ from api.core.access.policies.actions import expand_action_pattern
 from api.core.access.policies.condition_keys import MINIO_ONLY_KEYS
 from api.core.access.policies.conditions import Condition
 from api.core.access.policies.faults import PolicyFault
+from api.core.access.policies.folders import LISTING_ACTIONS
 from api.core.access.policies.minio import Json, as_list, has_deny_statement
 from api.core.access.policies.minio_actions import (
     IMPLIED_ACTIONS,
@@ -64,6 +65,12 @@ class Widening(str):
     __slots__ = ()
 
 
+SPLIT_LISTING = Widening(
+    "a key can list versions here, but not in MinIO, if its policy allows only one of s3:ListBucket and "
+    "s3:ListBucketVersions, and its user's policy allows only the other"
+)
+
+
 def drop_actions_ignored_by_minio(policy: Mapping[str, Any]) -> Json:
     """Return an identity policy without the actions that have no effect in MinIO."""
     statements = [_without_ignored_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
@@ -76,6 +83,21 @@ def describe_differences_from_minio(policy: Mapping[str, Any]) -> Iterator[str]:
     equal_keys = _CALLER_INDEPENDENT_KEYS | _ANONYMOUS_KEY_VALUES.keys() - {"aws:principaltype"}
     for statement in (one for one in _statements(policy) if isinstance(one, dict)):
         yield from _statement_differences(statement, equal_keys)
+
+
+def lone_listing_actions(policy: Mapping[str, Any]) -> set[str]:
+    """Return each of the two listing actions that a statement of a valid policy allows without the other.
+
+    MinIO lists versions for a key with a policy of its own only if that policy and its user's allow the same one of
+    these actions. Trilith accepts either action from each.
+    """
+    found = set[str]()
+    for one in _statements(policy):
+        if isinstance(one, dict) and one.get("Effect") == "Allow":
+            named = _expand_action_patterns([*map(str, as_list(one.get("Action") or one.get("NotAction")))])
+            allowed = LISTING_ACTIONS & named if one.get("Action") else LISTING_ACTIONS - named
+            found |= allowed if len(allowed) == 1 else set()
+    return found
 
 
 def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:

@@ -36,9 +36,11 @@ from api.core.access.policies.minio import (
     unknown_actions,
 )
 from api.core.access.policies.minio_imports import (
+    SPLIT_LISTING,
     Widening,
     describe_differences_from_minio,
     drop_actions_ignored_by_minio,
+    lone_listing_actions,
 )
 from api.migration.minio.users.export import ExportedKey, IamExport
 from api.migration.minio.users.external import ExternalIdentityPlaceholder, external_user_of_key, plan_ldap_identities
@@ -103,6 +105,7 @@ class UserPlan:
         self.owners_of_orphaned_keys: dict[str, str] = {}
         self.stand_ins = plan_ldap_identities(export)
         self.token_policies: dict[str, tuple[str, ...]] = {}  # the policies in each OpenID Connect user's token
+        self._lone_listing_actions = set[str]()
         self._plan_policies()
         for name, user in export.users.items():
             with self.record_refusal_as_loss(f"user {name}"):
@@ -196,6 +199,7 @@ class UserPlan:
                     self.built_in.add(name)
                     continue
                 self.policies[name] = text = self._convert_policy(f"policy {name}", document)
+                self._lone_listing_actions |= lone_listing_actions(document)
                 if unknown := dict.fromkeys(unknown_actions(text)):
                     self.notes[f"in policy {name}"] = (
                         f"these actions have no effect in this cluster: {', '.join(unknown)}"
@@ -246,6 +250,8 @@ class UserPlan:
             if not document.get("Statement"):
                 raise Refused("NoRights", "the key's policy has no statements")
             fields["policy"] = json.loads(self._convert_policy(f"key {name}", document))
+            if not of_root and any(self._lone_listing_actions - {one} for one in lone_listing_actions(document)):
+                self._policies_by_difference[SPLIT_LISTING].append(f"key {name}")
         user = name if of_root else key.parent
         if external is not None:
             user, fields["external"] = self._plan_external_user(external), encode_external_user(external)

@@ -14,7 +14,7 @@ from api.cli.main import main
 from api.client.s3 import S3Client, call_iam
 from api.core.access.external import decode_external_user
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN
-from api.migration.minio.users.export import ExportedKey, IamExport, read_iam_export
+from api.migration.minio.users.export import ExportedKey, ExportedUser, IamExport, read_iam_export
 from api.migration.minio.users.plan import UserPlan
 from cluster.errors import Refused
 from tests.api.migration.importing.between_clusters import blocking
@@ -336,3 +336,28 @@ def test_a_repeated_import_adds_nothing_that_was_removed(target, operator, tmp_p
     assert not any(allowed(target, name, secret, "GET", "/") for name in ("attached", "member"))
     assert imported("--copy-deleted", code=0)["created"] == {"users": 1, "keys": 2, "groups": 0, "policies": 1}
     assert all(allowed(target, name, secret, "GET", "/") for name in ("attached", "member"))
+
+
+@pytest.mark.parametrize(
+    ("of_user", "of_key", "is_wider"),
+    [
+        ({"Action": "s3:ListBucket"}, {"Action": "s3:ListBucketVersions"}, True),
+        ({"Action": "s3:ListBucketVersions"}, {"Action": "s3:ListBucket"}, True),
+        ({"NotAction": "s3:ListBucket"}, {"Action": "s3:ListBucket"}, True),
+        ({"Action": "s3:ListBucket"}, {"Action": "s3:ListBucket"}, False),
+        ({"Action": "s3:List*"}, {"Action": "s3:ListBucketVersions"}, False),
+        ({"Action": "s3:ListBucket"}, {"Action": "s3:*"}, False),
+        ({"Action": [7, None, "[", ""]}, {"Action": "s3:ListBucket"}, False),
+    ],
+)
+def test_a_key_that_lists_versions_only_with_both_policies_together_counts_as_wider(of_user, of_key, is_wider):
+    user, key = ({"Statement": [{"Effect": "Allow", "Resource": "arn:aws:s3:::*"} | one]} for one in (of_user, of_key))
+    export = IamExport(
+        policies={"lister": user},
+        users={"ann": ExportedUser("the-secret", "enabled")},
+        user_policies={"ann": ("lister",)},
+        keys={"app": ExportedKey("ann", "the-secret", session_policy=key)},
+    )
+    plan = UserPlan(export, "root", datetime.now(UTC))
+    assert "app" in plan.keys
+    assert [*plan.widened] == ["key app"] * is_wider
