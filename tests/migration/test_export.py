@@ -519,6 +519,26 @@ def test_nobody_may_do_more_in_minio_and_who_may_do_less_is_named(top, stack, re
     assert not any(changes_of(site.export(target, code=8)).values())
 
 
+def test_a_public_bucket_does_not_open_the_versions_that_only_the_target_keeps(top, stack):
+    site, target = started(stack, top / "data", {}), minio(stack, top / "target")
+    put(target, "/docs")
+    configure(target, "docs", "versioning", "VersioningConfiguration", "<Status>Enabled</Status>")
+    put(site.store, "/docs")
+    site.trilith("bucket", "set", "docs", "--access", "public-read")
+    current = _aws(("Allow", "s3:GetObject s3:ListBucket", "docs docs/*"))
+    declared = f"[policy.current]\ndocument = '{current}'\n[user.ann]\npolicies = ['current']\n"
+    (top / "site.toml").write_text(declared + "[key.of-ann]\nuser = 'ann'\nsecret = 'secret-of-ann'\n")
+    site.trilith("apply", top / "site.toml")
+    for body in (b"draft", b"page"):
+        put(site.store, "/docs/page", body)
+        assert subprocess.run(**site.line(target.url), capture_output=True, check=False).returncode == 8
+    older = target.must("GET", "/docs", {"versions": ""}).texts("Version", "VersionId")[1]
+    for reader in (target._replace(key=key) for key in (None, ("of-ann", "secret-of-ann"))):
+        assert reader.send("GET", "/docs/page").body == b"page"
+        assert reader.send("GET", "/docs/page", {"versionId": older}).status == 403
+        assert reader.send("GET", "/docs", {"versions": ""}).status == 403
+
+
 def test_a_public_bucket_with_versions_arrives_without_its_listing_and_the_export_says_how_to_go_on(top, stack):
     site, target = started(stack, top / "data", {}), minio(stack, top / "target")
     put(site.store, "/docs")

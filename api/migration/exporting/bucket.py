@@ -62,7 +62,8 @@ class BucketExport(TargetBucket):
 
     @cached_property
     def _wanted(self) -> WantedSettings:
-        return WantedSettings(self._source, self._name, self._name_here, self._context.store)
+        store, is_versioned = self._context.store, bool(get_target_versioning(self._target, self._name))
+        return WantedSettings(self._source, self._name, self._name_here, store, target_is_versioned=is_versioned)
 
     @cached_property
     def _settings(self) -> BucketSettingsExporter:
@@ -399,8 +400,7 @@ class BucketExport(TargetBucket):
         if titles := self._settings.find_unchangeable_grants():
             raise Refused("PublicAtTarget", self._describe_open_bucket(titles))
         if not self._settings.is_open() and (
-            exposure.serves_anonymous_reads(self._target, self._name)
-            or exposure.describe_exposed_listing(self._source, self._target, self._name, is_versioned=here.versioned)
+            exposure.serves_anonymous_reads(self._target, self._name) or self._describe_exposed_listing(here)
         ):
             raise Refused(
                 "PublicAtTarget",
@@ -408,10 +408,14 @@ class BucketExport(TargetBucket):
                 "that, so nothing was sent; revoke anonymous access at the target",
             )
 
+    def _describe_exposed_listing(self, here: Inventory) -> str:
+        is_versioned = here.versioned or self._wanted.may_have_versions
+        return exposure.describe_exposed_listing(self._source, self._target, self._name, is_versioned=is_versioned)
+
     def _describe_open_bucket(self, titles: list[str]) -> str:
         what = "the objects"
         if self._wanted.is_public_here:
-            what = "older versions, or the list of them," if self._wanted.versioning else "additional objects"
+            what = "older versions, or the list of them," if self._wanted.may_have_versions else "additional objects"
         verb = "could" if self._wanted.is_public_here else "would"
         why = self._consent.why_not_replace(is_own=False)
         return f"{' and '.join(titles)} at the target {verb} make {what} public, so no objects are sent: {why}"
@@ -434,7 +438,7 @@ class BucketExport(TargetBucket):
         if not self._settings.is_open():
             return
         name = self._name
-        listing = exposure.describe_exposed_listing(self._source, self._target, name, is_versioned=here.versioned)
+        listing = self._describe_exposed_listing(here)
         exposed = [listing] if listing else []
 
         def check(version: Version, copy: Version, found: ComparedKey, stores: WorkerClients) -> None:

@@ -85,19 +85,24 @@ class IdentityPlan:
     denying: list[str]
 
 
-def plan_identities(declaration: Declaration, root_user: str, seed: str) -> IdentityPlan:
+def plan_identities(
+    declaration: Declaration, root_user: str, seed: str, versioned_at_target: Collection[str]
+) -> IdentityPlan:
     """Plan the users, groups, policies and keys to create in MinIO.
 
     `root_user` is the name of MinIO's root user. `seed` is a secret from which unguessable secret keys are derived for
-    users who have no usable key.
+    users who have no usable key. `versioned_at_target` has the buckets that have or had versioning in MinIO.
     """
-    return _IdentityPlanner(declaration, root_user, seed).run()
+    versioned = [
+        name for name, bucket in declaration.bucket.items() if bucket.versioning or name in versioned_at_target
+    ]
+    return _IdentityPlanner(declaration, root_user, seed, versioned).run()
 
 
 class _IdentityPlanner:
-    def __init__(self, declaration: Declaration, root_user: str, seed: str) -> None:
+    def __init__(self, declaration: Declaration, root_user: str, seed: str, versioned: list[str]) -> None:
         self._declared, self._root_user, self._seed = declaration, root_user, seed
-        self._versioned = [name for name, bucket in declaration.bucket.items() if bucket.versioning]
+        self._versioned = versioned
         self._policies: dict[str, TranslatedPolicy] = {}
         self._lost: list[str] = []
 

@@ -24,6 +24,7 @@ from functools import partial
 
 from api.client.s3 import S3Client, s3_path
 from api.migration.exporting.bucket import BucketExport
+from api.migration.exporting.features import get_target_versioning
 from api.migration.exporting.identities import ClusterIdentities, plan_identities
 from api.migration.exporting.options import Consent, Options
 from api.migration.exporting.provenance import Provenance, open_import_records
@@ -278,7 +279,9 @@ class Export(contextlib.ExitStack):
         elif self._identities is None or self._options.new_names:
             left_out.append(_USERS_NEED_SAME_NAMES_MESSAGE if self._identities else _USERS_NEED_HOST_MESSAGE)
         else:
-            plan = plan_identities(self._identities.declaration, self._target.access_key, self._seed)
+            shared = (name for name in self._target_buckets if name in self._names_here)
+            versioned = {name for name in shared if get_target_versioning(self._target, name)}
+            plan = plan_identities(self._identities.declaration, self._target.access_key, self._seed, versioned)
             notes += (f"policy {name}: {_WEAKER_DENY_MESSAGE}" for name in plan.denying)
             return MinioUserSync(self._target, plan, self._provenance, self._options)
         return None

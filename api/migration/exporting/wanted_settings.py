@@ -38,14 +38,18 @@ class WantedSettings:
     * `left_out` has a report line for each setting, or part of a setting, that the target does not get.
     * `denies_users` means that the policy has a Deny that applies to users, and not only to anonymous requests.
     * `is_public_here` means that the policy grants anonymous access in this cluster.
+    * `may_have_versions` means that the bucket has or had versioning in this cluster, or at the target.
     * `is_key_opened` says whether the settings let everybody read a key at the target.
     """
 
-    def __init__(self, source: S3Client, bucket: str, name_here: str, store: TargetKind) -> None:
+    def __init__(
+        self, source: S3Client, bucket: str, name_here: str, store: TargetKind, *, target_is_versioned: bool
+    ) -> None:
         """Read the settings of the bucket that is called `name_here` in this cluster, and `bucket` at the target.
         Raises the errors of this cluster."""
         found = read_settings(source, bucket)
         self._bucket, self.store, self.versioning = bucket, store, get_versioning(source, bucket) or ""
+        self.may_have_versions = bool(self.versioning) or target_is_versioned
         self.documents, self.quota_bytes, self.unreadable = found.documents, found.quota_bytes, found.unreadable
         self.left_out = [*map(reword_message_for_export, found.left_out)]
         self.left_out += (
@@ -97,7 +101,7 @@ class WantedSettings:
         )
 
     def _adapt_policy(self, name_here: str, *, is_blocked: bool) -> None:
-        bucket, text, is_versioned = self._bucket, self.documents.pop("policy").decode(), bool(self.versioning)
+        bucket, text, is_versioned = self._bucket, self.documents.pop("policy").decode(), self.may_have_versions
         if name_here != bucket:
             text = json.dumps(json.loads(text))
             for end in '/"':
