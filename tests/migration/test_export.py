@@ -519,6 +519,19 @@ def test_nobody_may_do_more_in_minio_and_who_may_do_less_is_named(top, stack, re
     assert not any(changes_of(site.export(target, code=8)).values())
 
 
+def test_a_delete_marker_that_an_object_replaces_does_not_count_as_deleted(top, stack):
+    site, target = started(stack, top / "data", {}), minio(stack, top / "target")
+    put(site.store, "/docs")
+    configure(site.store, "docs", "versioning", "VersioningConfiguration", "<Status>Enabled</Status>")
+    put(site.store, "/docs/page", b"draft")
+    configure(site.store, "docs", "versioning", "VersioningConfiguration", "<Status>Suspended</Status>")
+    site.store.must("DELETE", "/docs/page")
+    site.export(target)
+    put(site.store, "/docs/page", b"page")
+    report = site.export(target)
+    assert (report["sent"], report["deleted"], target.must("GET", "/docs/page").body) == (1, 0, b"page")
+
+
 def test_a_public_bucket_does_not_open_the_versions_that_only_the_target_keeps(top, stack):
     site, target = started(stack, top / "data", {}), minio(stack, top / "target")
     put(target, "/docs")

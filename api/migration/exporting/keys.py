@@ -125,14 +125,15 @@ class ObjectKeyExporter:
             and not is_readable_without_key(stores.source, self.bucket, version, by_id=False)
         )
 
-    def remove(self, copies: Versions, stores: WorkerClients) -> None:
+    def remove(self, copies: Versions, replaced: Versions, stores: WorkerClients) -> None:
         """Remove versions of one key from the target. The oldest is removed first, so that no deleted object
-        reappears."""
+        reappears. Those in `replaced` make way for a new version, and do not count as deleted."""
 
         def attempt(copy: Version, _: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
                 self._delete(copy, stores)
-                self.report.count_deleted_copy()
+                if copy not in replaced:
+                    self.report.count_deleted_copy()
 
         stays = False
         for copy in copies:

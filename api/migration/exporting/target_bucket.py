@@ -142,13 +142,14 @@ class TargetBucket:
                 copies, kept = self._split_surplus(found) if self._consent.options.deletes else ((), {})
                 for copy, why in kept.items():
                     self._report.kept.add(self._describe(copy), why)
+                replaced: Versions = ()
                 if comparison.kind == "minio" and not self._consent.registered_as:
-                    copies += self._select_replaced_null_markers(found)
+                    copies += (replaced := self._select_replaced_null_markers(found))
                     if select_null_markers(copies):
                         before_null_marker()
                 if copies:
                     self._record_pairs(found)
-                    self._workers.submit(partial(keys.remove, copies))
+                    self._workers.submit(partial(keys.remove, copies, replaced))
 
     def _record_pairs(self, found: ComparedKey) -> None:
         """Record the pairs with their dates and tags, as evidence that this cluster had these versions."""
